@@ -69,7 +69,7 @@ impl Drop for Process {
 pub(crate) enum Role {
     Member,
     Balancer,
-    /// What moves virtual addresses.
+    /// The program that moves virtual addresses.
     Addresses,
 }
 

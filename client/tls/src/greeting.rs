@@ -2,7 +2,7 @@
 
 use rustls::server::Acceptor;
 
-/// What the first bytes of a connection tell.
+/// The server that a client asks for, as the first bytes of its connection say it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Greeting {
     /// More bytes are needed.

@@ -18,11 +18,12 @@ use tokio::runtime;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use kvd_config::{LogConfig, LogFormat, LogLevel, LogOutput, Url, parse_duration};
+use kvd_config::{Url, parse_duration};
 use kvd_member::limits::PEER_CONNECT_TIMEOUT;
 use kvd_member::net::keep_alive;
 use kvd_tls::Greeting;
 
+use super::{flag, log_to_stderr};
 use crate::listen::limits::{ACCEPT_BACKOFF, CONNECTIONS_MAX};
 use crate::run::process;
 
@@ -99,11 +100,7 @@ fn options(words: &[String]) -> anyhow::Result<Options> {
     // As in etcd, flags may come before the command.
     let mut words = words[1..].iter().filter(|word| *word != "start");
     while let Some(word) = words.next() {
-        let flag = word.trim_start_matches('-');
-        let (name, value) = match flag.split_once('=') {
-            Some((name, value)) => (name, value.to_owned()),
-            None => (flag, words.next().cloned().unwrap_or_default()),
-        };
+        let (name, value) = flag(word, &mut words);
         match name {
             "endpoints" => {
                 options.endpoints = value.split(',').map(endpoint).collect::<Result<_, _>>()?;
@@ -134,13 +131,7 @@ fn endpoint(text: &str) -> anyhow::Result<Endpoint> {
 }
 
 fn forward(options: &Options) -> anyhow::Result<()> {
-    let log = LogConfig {
-        level: LogLevel::Info,
-        format: LogFormat::Json,
-        outputs: vec![LogOutput::Stderr],
-        audit: None,
-    };
-    kvd_telemetry::logs::install(&log)?;
+    log_to_stderr()?;
     process::raise_descriptors();
     let members = Arc::new(Members::new(&options.endpoints, options.retry_delay));
     runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -240,6 +231,8 @@ impl Members {
                     self.note(place, None);
                     member.set_nodelay(true)?;
                     member.write_all(&read).await?;
+                    // The connection may last for months.
+                    drop(read);
                     return copy_bidirectional(&mut client, &mut member).await.map(drop);
                 }
                 Err(error) => {
@@ -254,7 +247,7 @@ impl Members {
         Err(last)
     }
 
-    /// The member whose name the client asks for. What was read for that must be passed on.
+    /// Finds the member whose name the client asks for. The caller must pass on the bytes that this reads.
     async fn asked_for(
         &self,
         client: &mut TcpStream,
@@ -264,16 +257,23 @@ impl Members {
             return Ok(None);
         }
         let until = Instant::now() + GREETING_TIMEOUT;
-        while read.len() < GREETING_BYTES_MAX && Greeting::read(read) == Greeting::Incomplete {
+        // Otherwise, it grows by a few bytes for each read.
+        read.reserve(GREETING_BYTES_MAX);
+        loop {
+            match Greeting::read(read) {
+                Greeting::For(name) => {
+                    let name = Some(name.to_ascii_lowercase());
+                    return Ok(self.endpoints.iter().position(|endpoint| endpoint.name == name));
+                }
+                Greeting::Incomplete if read.len() < GREETING_BYTES_MAX => {}
+                _ => return Ok(None),
+            }
             let more = tokio::time::timeout_at(until, client.read_buf(read)).await;
             // A client that says nothing gets any member.
             if more.unwrap_or(Ok(0))? == 0 {
                 return Ok(None);
             }
         }
-        let Greeting::For(name) = Greeting::read(read) else { return Ok(None) };
-        let name = Some(name.to_ascii_lowercase());
-        Ok(self.endpoints.iter().position(|endpoint| endpoint.name == name))
     }
 
     /// The order in which to try the members: in turn, with those last that refused recently.

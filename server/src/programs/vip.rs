@@ -12,11 +12,12 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use kvd_client::concurrency::{KubeLeadership, KubeLease, KubeTimes};
 use kvd_client::{Client, Options, Tls};
-use kvd_config::{LogConfig, LogFormat, LogLevel, LogOutput, parse_duration};
+use kvd_config::parse_duration;
 use kvd_member::shutdown::Shutdown;
 use tokio::runtime;
 
 use self::address::Address;
+use super::{flag, log_to_stderr};
 use crate::run::process;
 
 const HELP: &str = "\
@@ -77,11 +78,7 @@ fn parse(words: &[String]) -> anyhow::Result<Asked> {
     let (mut authorities, mut certificate, mut key) = (None, None, None);
     let mut words = words.iter();
     while let Some(word) = words.next() {
-        let flag = word.trim_start_matches('-');
-        let (name, value) = match flag.split_once('=') {
-            Some((name, value)) => (name, value.to_owned()),
-            None => (flag, words.next().cloned().unwrap_or_default()),
-        };
+        let (name, value) = flag(word, &mut words);
         match name {
             "address" => {
                 let parsed = value.parse();
@@ -115,13 +112,7 @@ fn parse(words: &[String]) -> anyhow::Result<Asked> {
 }
 
 fn serve(asked: &Asked) -> anyhow::Result<()> {
-    let log = LogConfig {
-        level: LogLevel::Info,
-        format: LogFormat::Json,
-        outputs: vec![LogOutput::Stderr],
-        audit: None,
-    };
-    kvd_telemetry::logs::install(&log)?;
+    log_to_stderr()?;
     let shutdown = Shutdown::new();
     process::stop_on_signals(shutdown.clone())?;
     runtime::Builder::new_current_thread().enable_all().build()?.block_on(hold(asked, &shutdown))

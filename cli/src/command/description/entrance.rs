@@ -164,7 +164,7 @@ impl Description {
         addresses.map(|address| address.to_string()).chain(self.names.iter().cloned()).collect()
     }
 
-    /// What one failure takes away, although something in the description is there to prevent it.
+    /// Warns of members that add no safety, and of a balancer that clients cannot do without.
     pub(in crate::command) fn weak_points(&self) -> Vec<String> {
         let mut points = Vec::new();
         let count = self.members.len();

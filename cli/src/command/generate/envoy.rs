@@ -61,7 +61,7 @@ fn socket(address: &str, port: u16) -> Value {
     json!({"socket_address": socket})
 }
 
-/// Where connections go that come from these networks, and ask for this server.
+/// Leads connections from these networks to a target, if they ask for this server.
 fn chain(target: &str, clients: &[&str], asked: Option<&str>) -> Value {
     let range = |network: &&str| {
         let bits = if network.contains(':') { "128" } else { "32" };

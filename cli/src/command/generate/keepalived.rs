@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use kvd_config::Topology;
 
-use super::CHECK;
+use super::{CHECK, turn};
 use crate::command::description::{Description, VirtualAddress};
 
 /// The highest priority of a healthy host. The lowest is 31 less, because 32 hosts at most can hold an address.
@@ -103,8 +103,7 @@ fn config(
     }
     let hosts = cluster.holders().len();
     for (at, (it, id)) in cluster.virtual_addresses.iter().zip(cluster.router_ids()).enumerate() {
-        // Each address begins on another host.
-        let priority = PRIORITY_MAX - (rank + hosts - at % hosts) % hosts;
+        let priority = PRIORITY_MAX - turn(rank, at, hosts);
         text.push_str(&instance(it, id, priority, at, at == 0 && api.is_some()));
     }
     text

@@ -108,6 +108,11 @@ impl Generate {
     }
 }
 
+/// The place of a host in the order in which hosts take a virtual address. Each address begins with another host.
+fn turn(host: usize, address: usize, hosts: usize) -> usize {
+    (host + hosts - address % hosts) % hosts
+}
+
 /// The files of the program that moves the virtual addresses.
 fn addresses(cluster: &Description, topology: Topology) -> Vec<(String, String)> {
     if cluster.virtual_addresses.is_empty() {

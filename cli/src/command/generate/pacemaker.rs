@@ -1,6 +1,6 @@
 //! Files for Corosync and Pacemaker, which move virtual addresses to healthy hosts.
 
-use super::CHECK;
+use super::{CHECK, turn};
 use crate::command::description::{Description, Host, VirtualAddress};
 
 /// The resource agent, which knows whether a host is healthy.
@@ -64,9 +64,8 @@ fn script(cluster: &Description) -> String {
         let id = format!("address-{at}");
         resources.push_str(&resource(&id, it));
         constraints.push_str(&rule(&id, it.strict));
-        // Each address begins on another host.
         for (rank, host) in hosts.iter().enumerate() {
-            let score = hosts.len() - (rank + hosts.len() - at % hosts.len()) % hosts.len();
+            let score = hosts.len() - turn(rank, at, hosts.len());
             constraints.push_str(&format!(
                 "  <rsc_location id=\"{id}-host-{rank}\" rsc=\"{id}\" node=\"{}\" score=\"{score}\"/>\n",
                 host.name
@@ -78,7 +77,8 @@ fn script(cluster: &Description) -> String {
          # Describes the virtual addresses to Pacemaker. Run it once, on one host, after all hosts have joined. It replaces\n\
          # all resources of the cluster.\n\
          set -eu\n\
-         # Two holders of an address harm nobody for long, so hosts need not be able to switch each other off.\n\
+         # Only members with a majority accept writes, so a second holder of an address damages no data. Pacemaker therefore\n\
+         # need not switch hosts off.\n\
          crm_attribute --type crm_config --name stonith-enabled --update false\n\
          cibadmin --replace --scope resources --xml-pipe <<'XML'\n\
          <resources>\n  \

@@ -20,8 +20,8 @@ pub(crate) struct Figures {
     pub(crate) started: Option<f64>,
     /// Time until the first of the member's certificates expires. Only kvd says it.
     pub(crate) certificate_seconds: Option<f64>,
-    /// One if too little space is left on the member's disk. Only kvd says it.
-    pub(crate) disk_nearly_full: Option<f64>,
+    /// Whether the member says that too little space is left on its disk. Only kvd does.
+    pub(crate) disk_is_nearly_full: bool,
 }
 
 /// The work of a member between two readings.
@@ -43,7 +43,7 @@ impl Figures {
             quota_bytes: value(text, "etcd_server_quota_backend_bytes"),
             started: value(text, "process_start_time_seconds"),
             certificate_seconds: least(text, "kvd_tls_certificate_expires_seconds"),
-            disk_nearly_full: value(text, "kvd_disk_nearly_full"),
+            disk_is_nearly_full: value(text, "kvd_disk_nearly_full").is_some_and(|it| it > 0.0),
         }
     }
 

@@ -178,9 +178,7 @@ impl State {
             started: figures.as_ref().and_then(|it| it.started),
             sync_seconds: figures.as_ref().and_then(Figures::sync_p99_seconds),
             certificate_seconds: figures.as_ref().and_then(|it| it.certificate_seconds),
-            disk_is_nearly_full: figures
-                .as_ref()
-                .is_some_and(|it| it.disk_nearly_full.is_some_and(|it| it > 0.0)),
+            disk_is_nearly_full: figures.as_ref().is_some_and(|it| it.disk_is_nearly_full),
             errors: complaints(status),
         }
     }
