@@ -55,6 +55,37 @@ fn a_leader_that_hangs_is_waited_for() -> Result<()> {
     Ok(())
 }
 
+/// A member that stands still for a while looks to its leader like one with a slow disk.
+#[test]
+fn leadership_moves_to_a_slow_member_while_writes_go_on() -> Result<()> {
+    let cluster = patient_cluster()?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    caller.put("k", "before")?;
+    let leader = caller.leader()?;
+    let slow = (leader + 1) % 3;
+    let (leading, target) = (cluster.members()[leader].client_url(), &cluster.members()[slow]);
+    let target_id = caller.status(target.client_url())?.header.context("no header")?.member_id;
+    caller.ensure_same_hashes()?;
+    target.pause()?;
+    caller.run(async |client| {
+        let client = client.at(leading)?;
+        client.put("k", "missed").await?;
+        let writes = async {
+            let begin = Instant::now();
+            // Longer than one offer of leadership lasts.
+            while begin.elapsed() < Duration::from_millis(ELECTION_MS / 3) {
+                client.with_timeout(SOON).put("k", "meanwhile").await?;
+            }
+            target.resume()
+        };
+        let patient = client.with_timeout(4 * SOON);
+        let moved = async { Ok(patient.move_leader(MoveLeaderRequest { target_id }).await?) };
+        tokio::try_join!(moved, writes)
+    })?;
+    ensure!(caller.leader()? == slow, "another member leads");
+    Ok(())
+}
+
 /// Two servers and a small third voter: whichever server fails, the other one leads.
 #[test]
 fn a_member_that_avoids_leadership_gives_it_away() -> Result<()> {

@@ -1,8 +1,10 @@
 //! `move-leader`: transfers leadership to another member.
 
+use std::time::Instant;
+
 use clap::Args;
 use kvd_client::proto::etcdserverpb::{Member, MoveLeaderRequest};
-use kvd_client::{Error, EtcdError};
+use kvd_client::{Client, Error, EtcdError};
 
 use super::{Outcome, number};
 use crate::failure::Failure;
@@ -40,34 +42,42 @@ impl MoveLeader {
         number::member(target).map_err(Failure::bad_args)
     }
 
-    /// Only the leader accepts this request, so the leader must be among the endpoints. Endpoints that do not answer
-    /// are skipped.
     pub(super) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let to = self.target()?;
         global.allow(&CHANGE_FORMATS)?;
-        let client = global.client()?;
-        let mut silent = None;
-        for endpoint in &global.options.endpoints {
-            let status = match client.status(endpoint).await {
-                Ok(status) => status,
-                Err(error) => {
-                    silent = Some(error);
-                    continue;
-                }
+        let (client, begun) = (global.client()?, Instant::now());
+        let (from, mut leading) = leader(&client).await?;
+        let mut asked = from;
+        let response = loop {
+            let error = match leading.move_leader(MoveLeaderRequest { target_id: to }).await {
+                Ok(response) => break response,
+                Err(error) if begun.elapsed() < global.options.request_timeout => error,
+                Err(error) => return Err(error.into()),
             };
-            let from = status.header.unwrap_or_default().member_id;
-            if from == status.leader {
-                let request = MoveLeaderRequest { target_id: to };
-                let response = client.at(endpoint)?.move_leader(request).await?;
-                return Ok(Outcome::printed(Reply::Leader { from, to, response }.print(global)));
+            // A third member may have won the election, and can pass leadership on.
+            let next = leader(&client).await.ok().filter(|(now, _)| *now != asked);
+            (asked, leading) = next.ok_or(error)?;
+        };
+        Ok(Outcome::printed(Reply::Leader { from, to, response }.print(global)))
+    }
+}
+
+/// The leader's id, and a client for it. Only the leader accepts the request, so it must be among the endpoints.
+/// Endpoints that do not answer are skipped.
+async fn leader(client: &Client) -> Result<(u64, Client), Failure> {
+    let endpoints: Vec<String> = client.endpoints().collect();
+    let mut silent = None;
+    for endpoint in &endpoints {
+        match client.status(endpoint).await {
+            Ok(status) if status.header.unwrap_or_default().member_id == status.leader => {
+                return Ok((status.leader, client.at(endpoint)?));
             }
-        }
-        match silent {
-            Some(error) => Err(error.into()),
-            None => {
-                let endpoints = global.options.endpoints.join(" ");
-                Err(Failure::bad_args(format!("no leader endpoint given at [{endpoints}]")))
-            }
+            Ok(_follower) => {}
+            Err(error) => silent = Some(error),
         }
     }
+    Err(match silent {
+        Some(error) => error.into(),
+        None => Failure::bad_args(format!("no leader endpoint given at [{}]", endpoints.join(" "))),
+    })
 }

@@ -26,7 +26,12 @@ impl Node {
         if !votes || !self.raft.transfer_targets().contains(&target) {
             return Err(MoveRefused::BadTransferee);
         }
-        Ok(self.raft.hand_over(target).await == Ok(target))
+        let moved = async {
+            // This member accepts no writes after its offer, so a slow target catches up before.
+            self.raft.until_caught_up(target).await;
+            self.raft.offer_leadership(target).await
+        };
+        Ok(tokio::time::timeout(self.proposer.timeout, moved).await == Ok(Ok(target)))
     }
 
     /// Reports this member as not ready, and hands leadership to the voter with the most of the log.

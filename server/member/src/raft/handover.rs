@@ -6,6 +6,7 @@ use std::time::Duration;
 use kvd_core::ids::MemberId;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::{sleep, timeout};
 
 use super::{LOOK, Raft};
 
@@ -39,27 +40,46 @@ impl Raft {
         targets.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Starts the transfer and returns at once.
-    async fn transfer_to(&self, target: MemberId) -> Result<(), String> {
-        self.inner.trigger().transfer_leader(target.0).await.map_err(|fatal| fatal.to_string())
+    /// Waits until a member has all entries that are in this leader's log now, or until this member stops leading.
+    pub(crate) async fn until_caught_up(&self, member: MemberId) {
+        let last = self.last();
+        let lacks_entries = || self.acknowledged_by(member).is_none_or(|at| at.index < last);
+        while self.own_leadership().is_some() && lacks_entries() {
+            sleep(LOOK).await;
+        }
     }
 
-    /// Hands leadership to that member and waits until another member leads. Returns the new leader, or why there is
-    /// none.
+    /// Hands leadership to that member and waits until another member leads, for at most an election timeout. Returns
+    /// the new leader, or why there is none.
     pub(crate) async fn hand_over(&self, target: MemberId) -> Result<MemberId, String> {
-        let mut changes = self.leadership_changes();
-        self.transfer_to(target).await?;
-        let handed_over = async {
-            loop {
-                match self.leader() {
-                    Some(now) if now.leader != self.own_id() => return now.leader,
-                    // A new leader is noted before the change is announced, so the wait below cannot miss it.
-                    _ => drop(tokio::time::timeout(LOOK, changes.changed()).await),
-                }
-            }
-        };
         let limit = Duration::from_millis(self.config.election_ms);
-        let in_time = tokio::time::timeout(limit, handed_over).await;
-        in_time.map_err(|_elapsed| "no other member took over in time".to_owned())
+        let in_time = timeout(limit, self.offer_leadership(target)).await;
+        in_time.map_err(|_elapsed| "no other member took over in time".to_owned())?
+    }
+
+    /// The same without a time limit. The offer is repeated, because openraft makes it once, and gives it up if the
+    /// target's disk needs a quarter of an election timeout.
+    pub(crate) async fn offer_leadership(&self, target: MemberId) -> Result<MemberId, String> {
+        let pause = Duration::from_millis(self.config.election_ms) / 4;
+        loop {
+            if self.transfer_targets().contains(&target) {
+                let offered = self.inner.trigger().transfer_leader(target.0).await;
+                offered.map_err(|fatal| fatal.to_string())?;
+            }
+            if let Ok(leader) = timeout(pause, self.another_leader()).await {
+                return Ok(leader);
+            }
+        }
+    }
+
+    async fn another_leader(&self) -> MemberId {
+        let mut changes = self.leadership_changes();
+        loop {
+            match self.leader() {
+                Some(now) if now.leader != self.own_id() => return now.leader,
+                // A new leader is noted before the change is announced, so the wait below cannot miss it.
+                _ => drop(timeout(LOOK, changes.changed()).await),
+            }
+        }
     }
 }
