@@ -15,11 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
-use crate::balance::{Endpoint, Failing, SILENT};
+use crate::balance::{Endpoint, Failing, Route, SILENT};
 use crate::client::Client;
 use crate::error::{Error, Verdict, describe, is_worth_reading_again, judge, refusal};
 use crate::login::Pass;
@@ -140,7 +139,7 @@ impl Client {
     pub(crate) async fn call<Q, A, S, F>(&self, call: Call, request: Q, send: S) -> Result<A, Error>
     where
         Q: Clone,
-        S: Fn(Channel, Request<Q>) -> F,
+        S: Fn(Route, Request<Q>) -> F,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         Ok(self.call_at(call, request, send).await?.0)
@@ -155,7 +154,7 @@ impl Client {
     ) -> Result<(A, Arc<Endpoint>), Error>
     where
         Q: Clone,
-        S: Fn(Channel, Request<Q>) -> F,
+        S: Fn(Route, Request<Q>) -> F,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let span = tracing::debug_span!("call", name = call.name);
@@ -170,7 +169,7 @@ impl Client {
     ) -> Result<(A, Arc<Endpoint>), Error>
     where
         Q: Clone,
-        S: Fn(Channel, Request<Q>) -> F,
+        S: Fn(Route, Request<Q>) -> F,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let mut story = self.begin(effect).await?;

@@ -115,9 +115,9 @@ impl Client {
     }
 
     /// The channel that the next call would use, for gRPC services that this library does not wrap. Calls on this
-    /// channel do not fail over to another endpoint.
+    /// channel do not fail over to another endpoint. If the endpoint has a path, the caller must add it.
     pub fn channel(&self) -> Channel {
-        self.balance.pick().0.channel()
+        self.balance.pick().0.channel().channel
     }
 
     /// The watches of this client.

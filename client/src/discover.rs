@@ -118,7 +118,8 @@ async fn in_dns(options: &Options) -> Result<Vec<String>, Error> {
                 let scheme = if address.is_encrypted { "https" } else { "http" };
                 let addresses = resolver.lookup_ip(host.as_str()).await;
                 let addresses = addresses.map_err(|error| unresolved(host, error))?;
-                let endpoint = |address| format!("{scheme}://{}", SocketAddr::new(address, *port));
+                let path = &address.path;
+                let endpoint = |ip| format!("{scheme}://{}{path}", SocketAddr::new(ip, *port));
                 found.extend(addresses.iter().map(endpoint));
             }
         }

@@ -89,11 +89,11 @@ pub(crate) enum Verdict {
 
 /// Classifies the failure of one attempt.
 ///
-/// Only three things prove that nothing happened: the connection could not be made, the server was shutting down and
-/// says that it did not look at the request, or the server says that it proposed nothing. A broken connection proves
-/// nothing.
+/// Only three things prove that nothing happened: the client or its proxy could not connect, the server was shutting
+/// down and says that it did not look at the request, or the server says that it proposed nothing. A broken connection
+/// proves nothing.
 pub(crate) fn judge(status: &Status) -> Verdict {
-    if was_not_looked_at(status) {
+    if was_not_looked_at(status) || status.message() == kvd_proto::proxy::NOT_SENT {
         return Verdict::NotDone;
     }
     match EtcdError::from_text(status.message()) {

@@ -25,7 +25,7 @@ use crate::tls::Tls;
 #[non_exhaustive]
 pub struct Options {
     /// `host:port`, `http://host:port`, `https://host:port` or `unix:///path`, one for each member that the client may
-    /// use.
+    /// use. Behind a proxy, `https://host:port/m/NAME` is the member with that name.
     pub endpoints: Vec<String>,
     /// Encryption of connections. Endpoints without a scheme are encrypted if this is set.
     #[cfg(feature = "tls")]
@@ -38,6 +38,8 @@ pub struct Options {
     pub discovery: Discovery,
     /// Interval between endpoint lookups; a failed lookup is repeated sooner.
     pub discovery_interval: Duration,
+    /// Whether the client uses the endpoint that answers soonest.
+    pub prefers_nearest: bool,
     /// The DNS server to use instead of the system's.
     pub name_server: Option<SocketAddr>,
     /// Time limit for making one connection.
@@ -68,6 +70,7 @@ impl Options {
             discovers_encrypted_only: false,
             discovery: Discovery::Fixed,
             discovery_interval: Duration::from_secs(30),
+            prefers_nearest: false,
             name_server: None,
             connect_timeout: Duration::from_secs(2),
             request_timeout: Duration::from_secs(5),
@@ -105,6 +108,14 @@ impl Options {
     #[must_use]
     pub fn discover_encrypted_only(self) -> Self {
         Self { discovers_encrypted_only: true, ..self }
+    }
+
+    /// Uses the endpoint that answers soonest, and measures again after each [`Self::discovery_interval`]. This makes
+    /// serializable reads quicker if members are in several zones; other calls must still reach the leader. Default:
+    /// clients spread evenly over all endpoints.
+    #[must_use]
+    pub fn prefer_nearest(self) -> Self {
+        Self { prefers_nearest: true, ..self }
     }
 
     /// Sets where to look for endpoints. Default: only the given ones.

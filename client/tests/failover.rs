@@ -256,3 +256,53 @@ fn signal(pid: u32, signal: Signal) -> Result<()> {
     let pid = Pid::from_raw(i32::try_from(pid)?).context("a running process has a pid")?;
     Ok(kill_process(pid, signal)?)
 }
+
+#[tokio::test]
+async fn serializable_reads_go_to_the_nearest_member() -> Result<()> {
+    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
+    let cluster = Cluster::start(&binary, 3)?;
+    let near = member_id(&connect(cluster.endpoints()).await?, &cluster, 0).await?;
+    let mut endpoints = cluster.endpoints();
+    for endpoint in &mut endpoints[1..] {
+        *endpoint = far_away(endpoint.clone()).await?;
+    }
+    let options = Options::new(endpoints).request_timeout(PATIENCE);
+    let options = options.prefer_nearest().discovery_interval(Duration::from_secs(1));
+    // Clients that are made one after the other begin at different endpoints.
+    for client in [(); 3].map(|()| Client::lazy(options.clone())) {
+        let (client, end, mut in_a_row) = (client?, Instant::now() + PATIENCE, 0);
+        while in_a_row < 100 {
+            assert!(Instant::now() < end, "the client stays far away");
+            let read = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+            let answered = client.range(read).await?.header.unwrap_or_default().member_id;
+            in_a_row = if answered == near { in_a_row + 1 } else { 0 };
+        }
+    }
+    Ok(())
+}
+
+/// An address from which requests need 20 ms to the server.
+async fn far_away(server: String) -> Result<String> {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?.to_string();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut requests, mut to_client) = client.into_split();
+            let (mut answers, mut to_server) =
+                tokio::net::TcpStream::connect(&server).await?.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut answers, &mut to_client).await });
+            tokio::spawn(async move {
+                let mut buffer = [0; 4096];
+                while let length @ 1.. = requests.read(&mut buffer).await? {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    to_server.write_all(&buffer[..length]).await?;
+                }
+                anyhow::Ok(())
+            });
+        }
+        anyhow::Ok(())
+    });
+    Ok(address)
+}

@@ -89,3 +89,15 @@ mod kvd {
         }
     }
 }
+
+/// How clients, proxies that end the encryption, and members understand each other.
+pub mod proxy {
+    /// A path that begins with this and a member's name leads to that member.
+    pub const MEMBER_PATH: &str = "/m/";
+    /// Header with the scheme by which the client reached the proxy.
+    pub const SCHEME: &str = "x-forwarded-proto";
+    /// Header with the common name in the client's certificate, in Base64.
+    pub const CLIENT_NAME: &str = "kvd-client-name-bin";
+    /// The error of a proxy that sent a request to no member. etcd's client for Go also repeats writes after it.
+    pub const NOT_SENT: &str = "there is no connection available";
+}

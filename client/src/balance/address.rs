@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use http::Uri;
+use kvd_proto::proxy::MEMBER_PATH;
 
 use crate::error::Error;
 use crate::options::Options;
@@ -21,6 +22,8 @@ pub(crate) enum Place {
 pub(crate) struct Address {
     pub(crate) place: Place,
     pub(crate) is_encrypted: bool,
+    /// The path by which a proxy knows the member, without a final slash; usually empty.
+    pub(crate) path: String,
 }
 
 impl Address {
@@ -44,7 +47,7 @@ impl Address {
                 return if path.is_empty() {
                     Err("not a path")
                 } else {
-                    Ok(Self { place, is_encrypted })
+                    Ok(Self { place, is_encrypted, path: String::new() })
                 };
             }
             Some(_) => return Err("unknown scheme"),
@@ -54,12 +57,16 @@ impl Address {
         }
         let address = address.trim_end_matches('/');
         let uri: Uri = format!("http://{address}").parse().map_err(|_| "not a host and port")?;
-        let host = uri.host().filter(|host| !host.is_empty() && uri.path() == "/");
+        let path = uri.path().trim_end_matches('/').to_owned();
+        if !path.is_empty() && !path.starts_with(MEMBER_PATH) {
+            return Err("not a host and port");
+        }
+        let host = uri.host().filter(|host| !host.is_empty());
         let (Some(host), Some(port)) = (host, uri.port_u16()) else {
             return Err("not a host and port");
         };
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        Ok(Self { place: Place::Host(host, port), is_encrypted })
+        Ok(Self { place: Place::Host(host, port), is_encrypted, path })
     }
 
     /// The host as it is written in requests and expected in the server's certificate.
@@ -94,11 +101,12 @@ mod tests {
             "http://127.0.0.1:2379",
             "https://localhost:2379/",
             "[::1]:1",
+            "https://kv.example:443/m/a",
             "unix:///run/kvd.sock",
         ] {
             assert!(Address::read(name, false).is_ok(), "{name}");
         }
-        for name in ["", "http://", "ftp://a:1", "a:b", "a", "a:1/x", "unix://", "a b"] {
+        for name in ["", "http://", "ftp://a:1", "a:b", "a", "a:1/x", "a:1/m/", "unix://", "a b"] {
             assert!(Address::read(name, false).is_err(), "{name}");
         }
     }

@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_proto::etcdserverpb::StatusRequest;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvd_proto::proxy::NOT_SENT;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::link::{Connector, Link, Seen};
-use super::{Address, Health};
+use super::{Address, Health, Route};
 use crate::error::{Error, describe, is_unreachable};
 use crate::options::Options;
 
@@ -28,7 +29,7 @@ pub(crate) struct Endpoint {
     /// The endpoint as the caller wrote it.
     pub(crate) name: String,
     options: Options,
-    channel: Mutex<Channel>,
+    channel: Mutex<Route>,
     connector: Arc<Connector>,
     link: Arc<Link>,
     in_flight: AtomicU32,
@@ -83,7 +84,7 @@ impl Endpoint {
     }
 
     /// The endpoint's connection.
-    pub(crate) fn channel(&self) -> Channel {
+    pub(crate) fn channel(&self) -> Route {
         self.channel.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -130,6 +131,9 @@ impl Endpoint {
                 let (has_leader, is_learner) = (status.leader != 0, status.is_learner);
                 Ok(Health { has_leader, is_learner, round_trip: begun.elapsed() })
             }
+            Ok(Err(status)) if status.message() == NOT_SENT => {
+                Err(Ailment { reason: NOT_SENT.to_owned(), is_silent: false })
+            }
             // An error from the server itself shows that it is alive and may serve other calls.
             Ok(Err(status)) if std::error::Error::source(&status).is_none() => {
                 let has_leader = status.code() != Code::Unavailable;
@@ -158,11 +162,12 @@ impl Drop for InFlight<'_> {
     }
 }
 
-fn lazy(connector: &Arc<Connector>, options: &Options) -> Channel {
+fn lazy(connector: &Arc<Connector>, options: &Options) -> Route {
+    let path = Some(&*connector.address().path).filter(|path| !path.is_empty()).map(Arc::from);
     let uri = connector.address().uri();
     let connector = Arc::clone(connector);
     let connector = tower::service_fn(move |_uri| Arc::clone(&connector).connect());
-    Channel::builder(uri)
+    let channel = Channel::builder(uri)
         .http2_keep_alive_interval(options.keep_alive_interval)
         .keep_alive_timeout(options.keep_alive_timeout)
         // etcd's servers close connections that are pinged while idle.
@@ -170,5 +175,6 @@ fn lazy(connector: &Arc<Connector>, options: &Options) -> Channel {
         // Fixed, because adaptive windows send pings, which such servers may count as well.
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .connect_with_connector_lazy(connector)
+        .connect_with_connector_lazy(connector);
+    Route { channel, path }
 }

@@ -3,8 +3,10 @@
 mod address;
 mod endpoint;
 mod link;
+mod nearest;
 mod picker;
 mod recovery;
+mod route;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,6 +23,7 @@ pub(crate) use self::address::{Address, Place};
 pub(crate) use self::endpoint::{Endpoint, SILENT};
 use self::picker::Picker;
 pub(crate) use self::picker::{Failing, Health};
+pub(crate) use self::route::Route;
 use crate::error::Error;
 use crate::options::Options;
 
@@ -52,7 +55,11 @@ impl Balance {
     /// Starts with these endpoints and selects one. Does not connect yet, but must be called within a tokio runtime.
     pub(crate) fn new(names: &[String], options: &Options) -> Result<Arc<Self>, Error> {
         let endpoints = names.iter().map(|name| Endpoint::new(name, options).map(Arc::new));
-        Self::of(endpoints.collect::<Result<_, _>>()?, options)
+        let balance = Self::of(endpoints.collect::<Result<_, _>>()?, options)?;
+        if options.prefers_nearest {
+            tokio::spawn(nearest::run(Arc::downgrade(&balance)));
+        }
+        Ok(balance)
     }
 
     /// Uses only this endpoint, on its existing connection.

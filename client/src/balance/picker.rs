@@ -8,6 +8,7 @@
 //! The expected cost of an endpoint is a time: its remaining pause, the time to detect that it is silent, and its round
 //! trip. The picker has no clock and no randomness of its own: both are passed in.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -28,6 +29,8 @@ const IN_FLIGHT: Duration = Duration::from_micros(50);
 /// After its home has recovered, a client returns at a random time within this limit, so that not all clients return at
 /// once.
 const HOMECOMING_MAX: Duration = Duration::from_secs(20);
+/// Differences between round trips below this are chance.
+const JITTER: Duration = Duration::from_micros(500);
 
 /// The endpoints' records, in the client's order. Never empty.
 #[derive(Debug)]
@@ -147,6 +150,18 @@ impl Picker {
         let wait = HOMECOMING_MAX.mul_f64(self.random.random_range(0.05..1.0));
         if now >= *self.homecoming.get_or_insert(now + wait) {
             (self.homecoming, self.current) = (None, home);
+        }
+    }
+
+    /// Makes a near endpoint the home, and goes there. Among those that are about as near as the nearest one, the
+    /// client's own order decides, so that clients stay spread and do not move back and forth.
+    pub(crate) fn move_nearer(&mut self, round_trips: &BTreeMap<Id, Duration>) {
+        let Some(nearest) = round_trips.values().min() else { return };
+        let limit = nearest.mul_f64(1.5) + JITTER;
+        let is_near = |record: &Record| round_trips.get(&record.id).is_some_and(|it| *it <= limit);
+        if let Some(at) = self.records.iter().position(is_near) {
+            self.records[..=at].rotate_right(1);
+            self.current = self.home();
         }
     }
 

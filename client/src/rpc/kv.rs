@@ -9,9 +9,9 @@ use kvd_proto::etcdserverpb::{
 use kvd_proto::mvccpb::KeyValue;
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use crate::attempts::{ANSWER_BYTES_MAX, Call};
+use crate::balance::Route;
 use crate::client::Client;
 use crate::error::{Error, stream_error};
 use crate::namespace::Namespace;
@@ -117,6 +117,6 @@ impl RangeStream {
     }
 }
 
-fn service(channel: Channel) -> KvClient<Channel> {
+fn service(channel: Route) -> KvClient<Route> {
     KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
 }

@@ -11,10 +11,10 @@ use kvd_proto::etcdserverpb::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::attempts::{ANSWER_BYTES_MAX, Call};
+use crate::balance::Route;
 use crate::client::Client;
 use crate::error::Error;
 use crate::etcd_error::EtcdError;
@@ -202,6 +202,6 @@ impl Renewals {
     }
 }
 
-fn service(channel: Channel) -> LeaseClient<Channel> {
+fn service(channel: Route) -> LeaseClient<Route> {
     LeaseClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
 }
