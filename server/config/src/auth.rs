@@ -23,6 +23,8 @@ pub struct AuthConfig {
     pub bcrypt_cost: u32,
     /// Whether the common name of a client's certificate is the name of a user.
     pub trusts_common_names: bool,
+    /// Common names of the proxies that may say who their clients are.
+    pub trusted_proxies: Vec<String>,
 }
 
 /// The tokens that clients get for a password.
@@ -53,7 +55,12 @@ pub struct JwtConfig {
 impl Default for AuthConfig {
     fn default() -> Self {
         let tokens = TokenConfig::Simple { ttl: Duration::from_secs(300) };
-        Self { tokens, bcrypt_cost: BCRYPT_COST, trusts_common_names: false }
+        Self {
+            tokens,
+            bcrypt_cost: BCRYPT_COST,
+            trusts_common_names: false,
+            trusted_proxies: Vec::new(),
+        }
     }
 }
 
@@ -66,7 +73,12 @@ pub(super) fn read(given: &Given, warnings: &mut Vec<Warning>) -> Result<AuthCon
         bcrypt_cost = BCRYPT_COST;
     }
     let trusts_common_names = given.bool("client-cert-auth");
-    Ok(AuthConfig { tokens: tokens(given)?, bcrypt_cost, trusts_common_names })
+    let proxies = given.text("trusted-proxies").split(',').map(str::trim);
+    let trusted_proxies: Vec<_> = proxies.filter(|it| !it.is_empty()).map(str::to_owned).collect();
+    if !trusted_proxies.is_empty() && !trusts_common_names {
+        return Err(ConfigError::Invalid("--trusted-proxies needs --client-cert-auth".to_owned()));
+    }
+    Ok(AuthConfig { tokens: tokens(given)?, bcrypt_cost, trusts_common_names, trusted_proxies })
 }
 
 /// Reads `simple`, or `jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m`.

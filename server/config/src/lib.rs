@@ -17,6 +17,7 @@ mod gates;
 mod log;
 mod nearest;
 mod resolve;
+mod shared;
 mod table;
 mod tls;
 mod topology;
@@ -37,6 +38,7 @@ pub use self::duration::parse as parse_duration;
 pub use self::env::EXIT_WITH_STDIN;
 pub use self::flags::parse_bool;
 pub use self::log::{AuditConfig, LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
+pub use self::shared::SharedAddress;
 pub use self::tls::{SelfSigned, TlsConfig};
 pub use self::topology::{Network, Topology};
 pub use self::traces::TraceConfig;
@@ -63,6 +65,8 @@ pub struct Config {
     pub listen_client_http_urls: Vec<Url>,
     /// URLs advertised to clients.
     pub advertise_client_urls: Vec<String>,
+    /// How clients reach a certain member through an address that all share, if they can.
+    pub shared_address: Option<SharedAddress>,
     /// URLs to listen on for other members.
     pub listen_peer_urls: Vec<Url>,
     /// URLs advertised to other members.

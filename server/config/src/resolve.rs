@@ -9,7 +9,7 @@ use super::args::Given;
 use super::flags::{self, Flag, Role};
 use super::{
     ClusterState, Config, ConfigError, Connections, TlsConfig, Url, Warning, auth, backup,
-    compaction, duration, founding, gates, log, tls, topology, traces, url,
+    compaction, duration, founding, gates, log, shared, tls, topology, traces, url,
 };
 
 /// Maximum election timeout in milliseconds, as in etcd (server/embed/config.go).
@@ -43,6 +43,7 @@ pub(crate) fn config(
         client_networks: topology::networks(given)?,
         listen_client_http_urls: listen_urls(given, "listen-client-http-urls")?,
         advertise_client_urls: advertise_client_urls(given)?,
+        shared_address: shared::read(given)?,
         listen_peer_urls: listen_urls(given, "listen-peer-urls")?,
         founds_nothing: cluster.as_ref().err().cloned(),
         initial_cluster: cluster.unwrap_or_default(),

@@ -80,6 +80,24 @@ pub(crate) const SERVED: &[Flag] = &[
          separate host: serves `--client-networks`.",
     ),
     served(
+        "high-availability-mode",
+        Kind::Text,
+        "off",
+        "How clients reach a certain member through a shared address: `path`, `subdomain` or `off`. Clients that come through it get a list of members with such addresses.",
+    ),
+    served(
+        "shared-domain",
+        Kind::Text,
+        "",
+        "Domain and port for the mode `subdomain`: with `kv.example:2379`, member `a` is at `a.kv.example:2379`.",
+    ),
+    served(
+        "trusted-proxies",
+        Kind::Text,
+        "",
+        "Common names of proxies that end the encryption and may say who their clients are, separated by commas. They can act as any user.",
+    ),
+    served(
         "client-networks",
         Kind::Text,
         "",

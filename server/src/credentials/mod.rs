@@ -2,6 +2,7 @@
 //!
 //! What the user may do is decided elsewhere (`kvd_core::auth`).
 
+mod certificates;
 mod jwt;
 mod passwords;
 mod queue;
@@ -50,6 +51,11 @@ pub(crate) enum Unidentified {
     /// Too many wrong passwords, or too many logins at once.
     #[error("too many logins that failed or wait")]
     TooMany,
+    /// A client speaks for another one, but may not.
+    #[error(
+        "the request names another client, but the sender's certificate is not in --trusted-proxies"
+    )]
+    Proxy,
     /// This member only checks tokens.
     #[error("this member has no private key to sign tokens with")]
     NoKey,
@@ -64,6 +70,7 @@ pub struct Credentials {
     tokens: Tokens,
     passwords: Passwords,
     trusts_common_names: bool,
+    trusted_proxies: Vec<String>,
 }
 
 enum Tokens {
@@ -79,7 +86,13 @@ impl Credentials {
             TokenConfig::Jwt(config) => Tokens::Jwt(JwtTokens::new(config.clone())?),
         };
         let passwords = Passwords::new(config.bcrypt_cost, secret()?);
-        Ok(Self { node, tokens, passwords, trusts_common_names: config.trusts_common_names })
+        Ok(Self {
+            node,
+            tokens,
+            passwords,
+            trusts_common_names: config.trusts_common_names,
+            trusted_proxies: config.trusted_proxies.clone(),
+        })
     }
 
     /// The user who makes a request.
@@ -89,9 +102,12 @@ impl Credentials {
         client: Option<&Client>,
     ) -> Result<User, Unidentified> {
         let Some(token) = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name)) else {
+            if !self.trusts_common_names {
+                return Ok(User::Anonymous);
+            }
             // Even if authentication is off: this member may not know yet that it was turned on.
-            let name = client.filter(|_| self.trusts_common_names);
-            let name = name.and_then(|client| client.common_name.clone());
+            let owner = client.and_then(|client| client.common_name.as_ref());
+            let name = certificates::user(owner, headers, &self.trusted_proxies)?;
             return Ok(name.map_or(User::Anonymous, present));
         };
         let mut auth = self.node.auth();

@@ -58,7 +58,7 @@ fn bare(host: &str) -> &str {
 }
 
 /// The host that a request names. In HTTP/2 it is part of the URI.
-fn host(request: &Request) -> &str {
+pub(crate) fn host(request: &Request) -> &str {
     let header = || request.headers().get(HOST).and_then(|host| host.to_str().ok());
     request.uri().authority().map(Authority::as_str).or_else(header).unwrap_or_default()
 }

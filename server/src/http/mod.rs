@@ -21,6 +21,7 @@ use kvd_member::node::Node;
 use kvd_telemetry::metrics::Metrics;
 
 pub use self::access::Access;
+pub(crate) use self::access::host;
 use crate::service::layers::not_found;
 use crate::service::limits::GRPC_OVERHEAD_BYTES;
 

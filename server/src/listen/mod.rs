@@ -127,9 +127,22 @@ impl Port {
 /// Serves connections until the member stops. Then it ends every connection, and waits for running requests as long as
 /// the limits allow.
 pub async fn serve(port: Port, router: Router, shutdown: Shutdown, limits: ConnectionLimits) {
+    serve_each(port, Box::new(move || router.clone()), shutdown, limits).await;
+}
+
+/// Makes the services of one connection.
+type Routers = Box<dyn Fn() -> Router + Send>;
+
+/// The same for services that keep a state for each connection.
+pub(crate) async fn serve_each(
+    port: Port,
+    routers: Routers,
+    shutdown: Shutdown,
+    limits: ConnectionLimits,
+) {
     let Port { listener: mut incoming, guard } = port;
     let drain_deadline = limits.drain_deadline;
-    let mut served = Served::new(router, guard, limits);
+    let mut served = Served::new(routers, guard, limits);
     loop {
         let accepted = tokio::select! {
             () = shutdown.begun() => break,
@@ -166,7 +179,7 @@ pub async fn serve(port: Port, router: Router, shutdown: Shutdown, limits: Conne
 
 /// The connections of one port.
 struct Served {
-    router: Router,
+    routers: Routers,
     guard: Guard,
     limits: ConnectionLimits,
     free: Arc<Semaphore>,
@@ -178,10 +191,10 @@ struct Served {
 }
 
 impl Served {
-    fn new(router: Router, guard: Guard, limits: ConnectionLimits) -> Self {
+    fn new(routers: Routers, guard: Guard, limits: ConnectionLimits) -> Self {
         let free = Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS)));
         let (closed, connections) = (Shutdown::new(), JoinSet::new());
-        Self { router, guard, limits, free, closed, connections, was_full: false }
+        Self { routers, guard, limits, free, closed, connections, was_full: false }
     }
 
     fn admit(&mut self, accepted: Accepted) {
@@ -196,7 +209,7 @@ impl Served {
             return;
         };
         self.was_full = false;
-        let (router, guard) = (self.router.clone(), self.guard.clone());
+        let (router, guard) = ((self.routers)(), self.guard.clone());
         let (closed, limits) = (self.closed.clone(), self.limits.clone());
         self.connections.spawn(connection(accepted, permit, guard, router, closed, limits));
     }

@@ -1,30 +1,30 @@
-//! `kvd gateway start`: forwards TCP connections to the members of a cluster in turn, without reading them. It serves
-//! operators who can give clients only a single address.
-//!
-//! A member that refuses a connection is tried last for a while. An encrypted connection says which server it is for; if
-//! that is a member's name, it goes to that member.
+//! `kvd gateway start`: one address for all members of a cluster, for operators who can give clients only one. It
+//! forwards whole connections, or in the mode `path` single requests.
+
+mod certificates;
+mod connections;
+mod health;
+mod members;
+mod requests;
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use kvd_config::{Scheme, Url, parse_duration};
+use kvd_member::net::{Tcp, keep_alive};
+use kvd_member::shutdown::Shutdown;
+use kvd_telemetry::metrics::TlsMeters;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::runtime;
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
-use kvd_config::{Url, parse_duration};
-use kvd_member::limits::PEER_CONNECT_TIMEOUT;
-use kvd_member::net::keep_alive;
-use kvd_tls::Greeting;
-
+use self::certificates::Certificates;
+use self::members::Members;
 use super::{flag, log_to_stderr};
-use crate::listen::limits::{ACCEPT_BACKOFF, CONNECTIONS_MAX};
+use crate::listen::{self, ConnectionLimits, Guard, Port};
 use crate::run::process;
 
 const HELP: &str = "\
@@ -38,13 +38,24 @@ Flags:
                                   encrypted connections to that name go to that member
   --listen-addr=127.0.0.1:23790   address to listen on; without a host, all of this host's
   --retry-delay=1m0s              how long to leave out a member that refused a connection
+  --health-port=PORT              also leave out members that say on this port of --listen-metrics-urls, without TLS,
+                                  that they cannot serve
+  --high-availability-mode=path   end the encryption here, and forward single requests; with a=https://10.0.0.1:2379
+                                  in --endpoints, those below /m/a go to that member
+
+Flags of the mode path:
+  --cert-file, --key-file         certificate and key that clients see
+  --trusted-ca-file               clients need a certificate that this authority signed
+  --client-crl-file               list of their revoked certificates
+  --cacert                        authority that signed the members' certificates
+  --cert, --key                   certificate and key that members see; they need its name in --trusted-proxies
 ";
 
-/// How long a client may take to say which server it wants.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests that one connection of a client may have under way. Further ones wait.
+const REQUESTS_MAX: u32 = 65_536;
 
-/// The longest such message. A longer one is passed on unread.
-const GREETING_BYTES_MAX: usize = 16 << 10;
+/// Pause between pings to an idle client, and the time that it has to answer.
+const PING: Duration = Duration::from_secs(30);
 
 /// The flags of the gateway.
 #[derive(Debug)]
@@ -52,6 +63,10 @@ struct Options {
     endpoints: Vec<Endpoint>,
     listen: String,
     retry_delay: Duration,
+    health_port: Option<u16>,
+    /// Whether the mode is `path`.
+    reads_requests: bool,
+    certificates: Certificates,
 }
 
 /// A member.
@@ -59,7 +74,15 @@ struct Options {
 struct Endpoint {
     /// The name by which clients can ask for it.
     name: Option<String>,
-    address: String,
+    url: Url,
+}
+
+impl Endpoint {
+    async fn connect(&self) -> io::Result<TcpStream> {
+        let stream = TcpStream::connect(self.url.address()).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
 }
 
 /// Runs the command line after `kvd`, which begins with `gateway` or `grpc-proxy`.
@@ -93,9 +116,12 @@ fn options(words: &[String]) -> anyhow::Result<Options> {
         _ => bail!("the only gateway command is start"),
     }
     let mut options = Options {
-        endpoints: vec![Endpoint { name: None, address: "127.0.0.1:2379".to_owned() }],
+        endpoints: vec![endpoint("127.0.0.1:2379")?],
         listen: "127.0.0.1:23790".to_owned(),
         retry_delay: Duration::from_secs(60),
+        health_port: None,
+        reads_requests: false,
+        certificates: Certificates::default(),
     };
     // As in etcd, flags may come before the command.
     let mut words = words[1..].iter().filter(|word| *word != "start");
@@ -111,10 +137,24 @@ fn options(words: &[String]) -> anyhow::Result<Options> {
                 options.retry_delay =
                     delay.with_context(|| format!("--retry-delay: {value:?} is not a duration"))?;
             }
-            // In etcd it is for discovery services, which kvd does not use.
-            "trusted-ca-file" => {}
+            "health-port" => {
+                let port = value.parse().with_context(|| format!("--{name}={value}"))?;
+                options.health_port = Some(port);
+            }
+            "high-availability-mode" => match value.as_str() {
+                "off" | "path" | "subdomain" => options.reads_requests = value == "path",
+                _ => bail!("--{name}={value}: it is off, path or subdomain"),
+            },
+            _ if certificates::FLAGS.contains(&name) => {
+                options.certificates.0.insert(name.to_owned(), value);
+            }
             other => bail!("gateway start: unknown flag --{other}"),
         }
+    }
+    // etcd's gateway has that flag, too, for discovery services, which kvd does not use.
+    let file = options.certificates.0.keys().find(|flag| *flag != "trusted-ca-file");
+    if let Some(flag) = file.filter(|_| !options.reads_requests) {
+        bail!("--{flag} needs --high-availability-mode=path");
     }
     Ok(options)
 }
@@ -127,21 +167,62 @@ fn endpoint(text: &str) -> anyhow::Result<Endpoint> {
     };
     let url =
         if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
-    Ok(Endpoint { name, address: Url::parse(&url)?.address() })
+    Ok(Endpoint { name, url: Url::parse(&url)? })
 }
 
 fn forward(options: &Options) -> anyhow::Result<()> {
     log_to_stderr()?;
     process::raise_descriptors();
+    let shutdown = Shutdown::new();
+    // The first process of a container ignores signals for which it has no handler.
+    process::stop_on_signals(shutdown.clone())?;
     let members = Arc::new(Members::new(&options.endpoints, options.retry_delay));
     runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        if let Some(port) = options.health_port {
+            tokio::spawn(health::follow(Arc::clone(&members), port));
+        }
+        if options.reads_requests {
+            return forward_requests(options, members, shutdown).await;
+        }
         let listener = listen(options).await?;
-        let address = listener.local_addr()?;
-        let endpoints: Vec<&str> = options.endpoints.iter().map(|it| &*it.address).collect();
-        tracing::info!(%address, endpoints = endpoints.join(","), "ready to proxy client requests");
-        serve(listener, members).await;
+        say_ready(options, listener.local_addr()?);
+        tokio::select! {
+            () = connections::serve(listener, members) => {}
+            () = shutdown.begun() => {}
+        }
         Ok(())
     })
+}
+
+/// Serves clients as a member's port does, with the same limits and the same explanations of refusals.
+async fn forward_requests(
+    options: &Options,
+    members: Arc<Members>,
+    shutdown: Shutdown,
+) -> anyhow::Result<()> {
+    let members_encrypt = options.endpoints.iter().any(|it| it.url.is_encrypted());
+    let encryption = options.certificates.open(members_encrypt)?;
+    let host = if options.listen.starts_with(':') { "0.0.0.0" } else { "" };
+    let unusable = || format!("cannot listen on {}", options.listen);
+    let own = lookup_host(format!("{host}{}", options.listen)).await;
+    let own = own.with_context(unusable)?.next().with_context(unusable)?;
+    refuse_circle(options, own).await?;
+    let scheme = if encryption.clients.is_some() { Scheme::Https } else { Scheme::Http };
+    let url = Url { scheme, host: own.ip().to_string(), port: own.port() };
+    let (kind, meters) = (listen::Endpoint::Client, TlsMeters::default());
+    let guard = Guard::new(kind, encryption.clients.clone(), false, meters.clone());
+    let port = Port::bind(&Tcp::default(), &url, &guard).await?;
+    tokio::spawn(encryption.clone().keep_fresh(meters, shutdown.clone()));
+    say_ready(options, own);
+    let limits = ConnectionLimits::new(REQUESTS_MAX, Some(PING), PING);
+    let routers = Box::new(move || requests::router(Arc::clone(&members), &encryption));
+    listen::serve_each(port, routers, shutdown, limits).await;
+    Ok(())
+}
+
+fn say_ready(options: &Options, address: SocketAddr) {
+    let endpoints: Vec<String> = options.endpoints.iter().map(|it| it.url.address()).collect();
+    tracing::info!(%address, endpoints = endpoints.join(","), "ready to proxy client requests");
 }
 
 async fn listen(options: &Options) -> anyhow::Result<TcpListener> {
@@ -157,17 +238,22 @@ async fn listen(options: &Options) -> anyhow::Result<TcpListener> {
     };
     let listener = bound.with_context(|| format!("cannot listen on {}", options.listen))?;
     keep_alive(&listener)?;
-    let own = listener.local_addr()?;
-    for Endpoint { address: endpoint, .. } in &options.endpoints {
+    refuse_circle(options, listener.local_addr()?).await?;
+    Ok(listener)
+}
+
+/// Fails if one of the endpoints is the gateway's own address.
+async fn refuse_circle(options: &Options, own: SocketAddr) -> anyhow::Result<()> {
+    for endpoint in options.endpoints.iter().map(|endpoint| endpoint.url.address()) {
         // A name that cannot be resolved yet may be resolved later.
-        let mut addresses = lookup_host(endpoint).await.into_iter().flatten();
+        let mut addresses = lookup_host(&endpoint).await.into_iter().flatten();
         if addresses.any(|address| leads_to(address, own)) {
             bail!(
                 "--endpoints: {endpoint} is this gateway, which would forward to itself for ever"
             );
         }
     }
-    Ok(listener)
+    Ok(())
 }
 
 /// Whether a connection to `address` reaches a socket that listens on `own`.
@@ -176,123 +262,6 @@ fn leads_to(address: SocketAddr, own: SocketAddr) -> bool {
     let is_here = || UdpSocket::bind((address.ip(), 0)).is_ok();
     let is_same = address.ip() == own.ip() || own.ip().is_unspecified() && is_here();
     address.port() == own.port() && is_same
-}
-
-async fn serve(listener: TcpListener, members: Arc<Members>) {
-    let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let Ok(permit) = Arc::clone(&free).acquire_owned().await else { return };
-        match listener.accept().await {
-            Ok((client, from)) => {
-                let members = Arc::clone(&members);
-                tokio::spawn(async move {
-                    if let Err(error) = members.serve(client, from).await {
-                        tracing::debug!(%error, %from, "connection ended");
-                    }
-                    drop(permit);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "accept failed");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-            }
-        }
-    }
-}
-
-/// The members to which connections are forwarded.
-struct Members {
-    endpoints: Vec<Endpoint>,
-    /// For each member, when it refused a connection, unless it has accepted one since.
-    refused: Mutex<Vec<Option<Instant>>>,
-    turn: AtomicUsize,
-    retry_delay: Duration,
-}
-
-impl Members {
-    fn new(endpoints: &[Endpoint], retry_delay: Duration) -> Self {
-        let refused = Mutex::new(vec![None; endpoints.len()]);
-        Self { endpoints: endpoints.to_vec(), refused, turn: AtomicUsize::new(0), retry_delay }
-    }
-
-    async fn serve(&self, mut client: TcpStream, from: SocketAddr) -> io::Result<()> {
-        client.set_nodelay(true)?;
-        let mut last = io::Error::from(io::ErrorKind::NotConnected);
-        let mut read = Vec::new();
-        let places = match self.asked_for(&mut client, &mut read).await? {
-            Some(place) => vec![place],
-            None => self.order(),
-        };
-        for place in places {
-            let address = &self.endpoints[place].address;
-            let connected = tokio::time::timeout(PEER_CONNECT_TIMEOUT, TcpStream::connect(address));
-            match connected.await.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(mut member) => {
-                    self.note(place, None);
-                    member.set_nodelay(true)?;
-                    member.write_all(&read).await?;
-                    // The connection may last for months.
-                    drop(read);
-                    return copy_bidirectional(&mut client, &mut member).await.map(drop);
-                }
-                Err(error) => {
-                    if self.note(place, Some(Instant::now())).is_none() {
-                        tracing::warn!(%error, member = address, "a member refused a connection and is tried last for a while");
-                    }
-                    last = error;
-                }
-            }
-        }
-        tracing::warn!(%from, "no member accepts connections");
-        Err(last)
-    }
-
-    /// Finds the member whose name the client asks for. The caller must pass on the bytes that this reads.
-    async fn asked_for(
-        &self,
-        client: &mut TcpStream,
-        read: &mut Vec<u8>,
-    ) -> io::Result<Option<usize>> {
-        if self.endpoints.iter().all(|endpoint| endpoint.name.is_none()) {
-            return Ok(None);
-        }
-        let until = Instant::now() + GREETING_TIMEOUT;
-        // Otherwise, it grows by a few bytes for each read.
-        read.reserve(GREETING_BYTES_MAX);
-        loop {
-            match Greeting::read(read) {
-                Greeting::For(name) => {
-                    let name = Some(name.to_ascii_lowercase());
-                    return Ok(self.endpoints.iter().position(|endpoint| endpoint.name == name));
-                }
-                Greeting::Incomplete if read.len() < GREETING_BYTES_MAX => {}
-                _ => return Ok(None),
-            }
-            let more = tokio::time::timeout_at(until, client.read_buf(read)).await;
-            // A client that says nothing gets any member.
-            if more.unwrap_or(Ok(0))? == 0 {
-                return Ok(None);
-            }
-        }
-    }
-
-    /// The order in which to try the members: in turn, with those last that refused recently.
-    fn order(&self) -> Vec<usize> {
-        let first = self.turn.fetch_add(1, Ordering::Relaxed);
-        let count = self.endpoints.len();
-        let mut order: Vec<usize> =
-            (0..count).map(|next| first.wrapping_add(next) % count).collect();
-        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        order
-            .sort_by_key(|place| refused[*place].is_some_and(|at| at.elapsed() < self.retry_delay));
-        order
-    }
-
-    /// Records whether a member refused a connection, and returns the previous record.
-    fn note(&self, place: usize, refused: Option<Instant>) -> Option<Instant> {
-        let mut all = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut all[place], refused)
-    }
 }
 
 #[cfg(test)]
@@ -310,7 +279,7 @@ mod tests {
         let options = options(&words(line)).unwrap();
         let endpoint = |name: Option<&str>, address: &str| Endpoint {
             name: name.map(str::to_owned),
-            address: address.to_owned(),
+            url: Url::parse(&format!("http://{address}")).unwrap(),
         };
         assert_eq!(options.endpoints, [endpoint(None, "a:1"), endpoint(Some("b.kv"), "b:2")]);
         assert_eq!((options.listen.as_str(), options.retry_delay), (":9", Duration::from_secs(2)));
@@ -342,12 +311,16 @@ mod tests {
         assert_eq!(tried("0.0.0.0", &format!("192.0.2.1:{free}")).await, Ok(()));
     }
 
-    #[tokio::test]
-    async fn who_refused_comes_last() {
-        let endpoints = ["a:1", "b:1", "c:1"].map(|text| endpoint(text).unwrap());
-        let members = Members::new(&endpoints, Duration::from_secs(60));
-        members.note(1, Some(Instant::now()));
-        let orders: Vec<_> = (0..3).map(|_| members.order()).collect();
-        assert_eq!(orders, [[0, 2, 1], [2, 0, 1], [2, 0, 1]]);
+    #[test]
+    fn certificates_are_never_ignored_or_lent_to_strangers() {
+        let error = |flags: &str| {
+            let options = options(&words(&format!("gateway start {flags}")));
+            options.and_then(|it| it.certificates.open(true)).unwrap_err().to_string()
+        };
+        assert!(error("--cert-file=a --key-file=b").contains("mode=path"));
+        let path = |flags| error(&format!("--high-availability-mode=path {flags}"));
+        assert!(path("--cert-file=a").contains("--key-file"));
+        assert!(path("--trusted-ca-file=a").contains("needs --cert-file"));
+        assert!(path("--cert=a --key=b").contains("needs --trusted-ca-file"));
     }
 }

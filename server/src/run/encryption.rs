@@ -25,13 +25,13 @@ const DAY: i64 = 24 * 60 * 60;
 
 /// TLS of a member.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Encryption {
+pub(crate) struct Encryption {
     /// For the ports for clients and metrics.
-    pub(super) clients: Option<Arc<Acceptor>>,
+    pub(crate) clients: Option<Arc<Acceptor>>,
     /// For the ports for members.
-    pub(super) peers: Option<Arc<Acceptor>>,
+    pub(crate) peers: Option<Arc<Acceptor>>,
     /// For connections to other members.
-    pub(super) connector: Option<Arc<Connector>>,
+    pub(crate) connector: Option<Arc<Connector>>,
 }
 
 impl Encryption {
@@ -48,7 +48,7 @@ impl Encryption {
     }
 
     /// Looks at the files until the member stops. New connections then use what has changed.
-    pub(super) async fn keep_fresh(self, meters: TlsMeters, shutdown: Shutdown) {
+    pub(crate) async fn keep_fresh(self, meters: TlsMeters, shutdown: Shutdown) {
         let mut warned = BTreeMap::new();
         loop {
             let looking = self.clone();

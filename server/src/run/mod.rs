@@ -3,7 +3,7 @@
 //! Consensus and the peer port have a runtime of their own, so that a busy client port cannot delay heartbeats.
 
 mod adopt;
-mod encryption;
+pub(crate) mod encryption;
 mod identity;
 mod ports;
 pub mod process;

@@ -125,6 +125,7 @@ impl Routers {
                 if has_plain_ports { http::nothing() } else { plain.clone() }
             },
         );
-        Ok(Self { calls, plain })
+        let noted = |it| service::entrance::noted(it, config.shared_address.clone(), &config.name);
+        Ok(Self { calls: noted(calls), plain: noted(plain) })
     }
 }

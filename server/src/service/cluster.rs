@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::convert::kv::consistency;
 use super::convert::{cluster as convert, header};
+use super::entrance::Entrance;
 use super::{caller, status};
 
 /// Serves Cluster.
@@ -109,10 +110,13 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let caller = caller::of(&request)?;
-        let consistency = consistency(!request.into_inner().linearizable);
+        let consistency = consistency(!request.get_ref().linearizable);
         let read = self.node.read(&caller, consistency, MemberList).await;
         let (members, _revision) = read.map_err(status::status)?;
-        let members = convert::members(&members);
+        let mut members = convert::members(&members);
+        if let Some(entrance) = request.extensions().get::<Entrance>() {
+            entrance.address(&mut members);
+        }
         Ok(Response::new(pb::MemberListResponse { header: self.header(), members }))
     }
 

@@ -176,7 +176,7 @@ pub(crate) async fn not_found() -> Response {
 
 /// Whether a request is gRPC. gRPC needs HTTP/2, which web pages cannot use on a port without TLS. Any other request
 /// with gRPC's content type is checked like a request of a web page.
-fn is_grpc(request: &Request) -> bool {
+pub(crate) fn is_grpc(request: &Request) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))

@@ -13,6 +13,7 @@ mod cluster;
 mod deadline;
 mod downgrade;
 mod election;
+pub(crate) mod entrance;
 mod frames;
 mod health;
 mod kv;

@@ -53,6 +53,7 @@ pub(crate) fn unidentified(reason: Unidentified) -> Status {
             Code::ResourceExhausted,
             "kvd: too many logins failed or wait: try again in a few seconds",
         ),
+        Unidentified::Proxy => return Status::permission_denied(format!("kvd: {reason}")),
         Unidentified::NoKey => (
             Code::FailedPrecondition,
             "kvd: this member has no private key to sign tokens with: log in at another one",

@@ -13,6 +13,8 @@ use kvd_member::Client;
 use tonic::Status;
 use tower::ServiceExt;
 
+use crate::service::entrance::Entrance;
+
 /// Prefix of HTTP headers that carry gRPC metadata, in requests and answers.
 const METADATA: &str = "grpc-metadata-";
 
@@ -46,6 +48,9 @@ impl Call {
             // As in etcd, its certificate names no user here.
             let client = Client { address: client.address, common_name: None };
             request.extensions_mut().insert(Arc::new(client));
+        }
+        if let Some(entrance) = head.extensions.get::<Entrance>() {
+            request.extensions_mut().insert(entrance.clone());
         }
         let response = match grpc.oneshot(request).await {
             Ok(response) => response,
