@@ -8,7 +8,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use kvd_config::{Config, Invocation};
+use kvd_config::{Config, Invocation, SharedAddress};
 use kvd_tests::tools;
 use serde_json::Value;
 
@@ -62,8 +62,9 @@ const FOREIGN: [&str; 3] = ["cert-manager.io/", "metallb.io/", "monitoring.coreo
 
 /// Settings that are refused, and a part of the reason.
 const REFUSED: &[(&str, &str)] = &[
-    ("config: {highAvailabilityMode: path}", "no proxy for the mode \"path\""),
-    ("config: {highAvailabilityMode: subdomain}", "no proxy for the mode \"subdomain\""),
+    ("gateway: {domain: kv.example}", "gateway.domain needs"),
+    ("gateway: {secretName: a}", "gateway.secretName needs"),
+    ("config: {highAvailabilityMode: path}\ntls: {clients: {secretName: a}}", "of its own"),
     ("config: {highAvailabilityMode: third}", "highAvailabilityMode"),
     ("deployment: {replicaCount: 0}", "replicaCount"),
     ("deployment: {replicaCount: 8}", "replicaCount"),
@@ -80,11 +81,36 @@ fn replicas(count: usize) -> String {
     format!("deployment: {{replicaCount: {count}}}")
 }
 
+fn with_paths() -> String {
+    EVERYTHING.replace("Mode: off", "Mode: path")
+}
+
+fn with_subdomains() -> String {
+    EVERYTHING.replace("Mode: off", "Mode: subdomain") + "gateway: {domain: kv.example, port: 443}"
+}
+
+#[test]
+fn gateways_stand_between_the_service_and_the_members() -> Result<()> {
+    let Some(rendered) = Rendered::new(&with_subdomains())? else { return Ok(()) };
+    let labels = &rendered.first("Deployment")?["spec"]["template"]["metadata"]["labels"];
+    ensure!(rendered.first("Service")?["spec"]["selector"] == *labels);
+    let mut guarded = rendered.all("NetworkPolicy").map(|it| &it["spec"]["podSelector"]);
+    ensure!(guarded.any(|it| it["matchLabels"] == *labels), "anyone enters through a gateway");
+    let domain = SharedAddress::Subdomain("kv.example:443".to_owned());
+    ensure!(config(&rendered.pods()?[0])?.shared_address == Some(domain));
+    let names = rendered.first("Certificate")?["spec"]["dnsNames"].to_string();
+    ensure!(names.contains("kvd-4.kv.example"), "{names}");
+    ensure!(rendered.gateway()?.words.concat().contains("kvd-4.kv.example=https://kvd-4."));
+    Ok(())
+}
+
 #[test]
 fn kubernetes_accepts_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("objects.yaml");
-    for settings in [1, 3, 5, 7].map(replicas).iter().map(String::as_str).chain([EVERYTHING]) {
+    let all = [EVERYTHING.to_owned(), with_paths(), with_subdomains()];
+    let mut objects = String::new();
+    for settings in [1, 3, 5, 7].map(replicas).iter().chain(&all) {
         let Some(linted) = helm(&["lint", "--strict"], settings)? else { return Ok(()) };
         ensure!(linted.status.success(), "{}", String::from_utf8_lossy(&linted.stdout));
         let rendered = Rendered::new(settings)?.context("Helm is there")?;
@@ -93,19 +119,19 @@ fn kubernetes_accepts_it() -> Result<()> {
             FOREIGN.iter().any(|group| version.starts_with(group))
         };
         let own = rendered.documents.iter().filter(|(_, object)| !is_foreign(object));
-        fs::write(&file, own.map(|(text, _)| format!("---\n{text}")).collect::<String>())?;
-        for version in KUBERNETES {
-            let Some(program) = tools::in_path("kubernetes-validate") else {
-                tools::skip("chart", "there is no kubernetes-validate in PATH");
-                return Ok(());
-            };
-            let mut command = Command::new(program);
-            let checked =
-                command.args(["--strict", "--quiet", "-k", version]).arg(&file).output()?;
-            let said = [checked.stdout, checked.stderr].concat();
-            let said = String::from_utf8_lossy(&said);
-            ensure!(checked.status.success() && said.trim().is_empty(), "{version}: {said}");
-        }
+        objects.extend(own.map(|(text, _)| format!("---\n{text}")));
+    }
+    fs::write(&file, objects)?;
+    for version in KUBERNETES {
+        let Some(program) = tools::in_path("kubernetes-validate") else {
+            tools::skip("chart", "there is no kubernetes-validate in PATH");
+            return Ok(());
+        };
+        let mut command = Command::new(program);
+        let checked = command.args(["--strict", "--quiet", "-k", version]).arg(&file).output()?;
+        let said = [checked.stdout, checked.stderr].concat();
+        let said = String::from_utf8_lossy(&said);
+        ensure!(checked.status.success() && said.trim().is_empty(), "{version}: {said}");
     }
     Ok(())
 }
@@ -240,6 +266,7 @@ fn lint_knows_the_modes() -> Result<()> {
         let Some(output) = helm(&["lint"], &settings)? else { return Ok(()) };
         let said = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.success() == is_known, "{mode}: {said}");
+        ensure!(Rendered::new(&settings).is_ok() == is_known, "{mode}");
     }
     Ok(())
 }

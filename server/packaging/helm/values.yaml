@@ -41,7 +41,7 @@ deployment:
 
 config:
   # How clients reach a certain member through one shared address: "off", "path" or "subdomain".
-  # This version of kvd supports only "off".
+  # Unless it is "off", the service leads to gateways.
   highAvailabilityMode: "off"
   # "new" for the first installation. "existing" lets members join the cluster that runs: set it before you add or
   # replace members.
@@ -50,6 +50,21 @@ config:
   listenAddress: 0.0.0.0
   # Further flags of kvd, such as --quota-backend-bytes=8589934592. They override those of the chart.
   flags: []
+
+# The gateways of the modes "path" and "subdomain".
+gateway:
+  replicaCount: 2
+  # For "subdomain": the name and the port at which clients outside of the cluster reach the service. Member kvd-0 is then
+  # kvd-0.DOMAIN. Needs tls.clients.
+  domain: ""
+  port: 2379
+  # For "path" with tls.clients: secret with tls.crt, tls.key and ca.crt. The certificate needs the common name
+  # kvd-gateway and the service's names, and is used as a server and as a client. With an issuer, cert-manager writes it.
+  secretName: ""
+  resources:
+    requests:
+      cpu: 50m
+      memory: 32Mi
 
 persistence:
   size: 10Gi

@@ -55,6 +55,13 @@ impl Rendered {
         (0..replicas.context("replicas")?).map(|at| self.pod(at)).collect()
     }
 
+    /// A pod of the gateway.
+    pub(super) fn gateway(&self) -> Result<Pod> {
+        let container = &self.first("Deployment")?["spec"]["template"]["spec"]["containers"][0];
+        let words = serde_json::from_value(container["command"].clone())?;
+        Ok(Pod { name: "gateway".to_owned(), words, environment: Vec::new() })
+    }
+
     fn pod(&self, at: u64) -> Result<Pod> {
         let set = self.first("StatefulSet")?;
         let name = format!("{}-{at}", text(&set["metadata"]["name"])?);

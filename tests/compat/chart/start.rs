@@ -43,6 +43,9 @@ impl Machine {
             ("0.0.0.0".to_owned(), own.address.to_string()),
             ("/var/lib/kvd".to_owned(), own.folder.join(&pod.name).display().to_string()),
             ("/etc/kvd/clients/tls".to_owned(), file("server")),
+            ("/etc/kvd/gateway/tls".to_owned(), file("server")),
+            ("/etc/kvd/gateway/ca.crt".to_owned(), file("ca.crt")),
+            ("=kvd-gateway".to_owned(), "=node".to_owned()),
             ("/etc/kvd/peers/tls".to_owned(), file("peer")),
             ("/etc/kvd/clients/ca.crt".to_owned(), file("ca.crt")),
             ("/etc/kvd/peers/ca.crt".to_owned(), file("ca.crt")),
@@ -85,7 +88,8 @@ impl Machine {
 fn settings(members: usize, state: &str) -> String {
     format!(
         "deployment: {{replicaCount: {members}}}\n\
-         config: {{initialClusterState: {state}}}\n\
+         config: {{initialClusterState: {state}, highAvailabilityMode: path}}\n\
+         gateway: {{secretName: c}}\n\
          tls: {{clients: {{secretName: a}}, peers: {{secretName: b}}}}\n"
     )
 }
@@ -94,7 +98,7 @@ fn settings(members: usize, state: &str) -> String {
 fn its_commands_start_a_cluster_that_grows() -> Result<()> {
     let Some(rendered) = Rendered::new(&settings(3, "new"))? else { return Ok(()) };
     let folder = tempfile::tempdir()?;
-    let machine = Machine::new(folder.path(), 4)?;
+    let machine = Machine::new(folder.path(), 5)?;
     let pods = rendered.pods()?;
     let pods: Vec<Pod> = pods.iter().enumerate().map(|(at, pod)| machine.adapt(pod, at)).collect();
     let mut members = Vec::new();
@@ -122,5 +126,17 @@ fn its_commands_start_a_cluster_that_grows() -> Result<()> {
     machine.wait(&grown, &member, 3, "readinessProbe")?;
     let read = new.kvctl(&["get", "greeting", "--print-value-only"])?;
     ensure!(read.stdout == b"hello\n", "{}", String::from_utf8_lossy(&read.stderr));
+
+    let _gateway = machine.start(&machine.adapt(&grown.gateway()?, 4), 4)?;
+    let shared = machine.places[4].client_url();
+    let listed = run(&[
+        "--command-timeout=60s",
+        "--endpoints",
+        &shared,
+        "--member=kvd-1",
+        "endpoint",
+        "status",
+    ])?;
+    ensure!(listed.starts_with(&format!("{shared}/m/kvd-1,")), "{listed}");
     Ok(())
 }

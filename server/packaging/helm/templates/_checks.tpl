@@ -1,8 +1,19 @@
 {{/* Settings that are valid one by one, but not together. The schema checks the rest. */}}
 {{- define "kvd.checks" -}}
-{{- $mode := .Values.config.highAvailabilityMode | default "off" -}}
-{{- if ne $mode "off" -}}
-{{- fail (printf "config.highAvailabilityMode: this version of kvd has no proxy for the mode %q yet; set it to \"off\"" $mode) -}}
+{{- $mode := include "kvd.mode" . -}}
+{{- $encrypted := include "kvd.secret" (dict "root" . "port" "clients") -}}
+{{- if and .Values.gateway.domain (not (and $encrypted (eq $mode "subdomain"))) -}}
+{{- fail "gateway.domain needs config.highAvailabilityMode subdomain, and tls.clients: only encrypted connections begin with a name" -}}
+{{- end -}}
+{{- if and $encrypted (eq $mode "path") -}}
+{{- if regexMatch "client-crl-file|client-cert-allowed" (join " " .Values.config.flags) -}}
+{{- fail "in the mode path, members do not see the certificates of clients, so config.flags cannot check these" -}}
+{{- end -}}
+{{- if not (include "kvd.gateway-secret" .) -}}
+{{- fail "in the mode path, the gateway needs a certificate of its own: set gateway.secretName or tls.clients.issuer" -}}
+{{- end -}}
+{{- else if .Values.gateway.secretName -}}
+{{- fail "gateway.secretName needs config.highAvailabilityMode path, and tls.clients" -}}
 {{- end -}}
 {{- with .Values.service -}}
 {{- if and .nodePort (eq .type "ClusterIP") -}}

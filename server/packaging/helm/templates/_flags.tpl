@@ -14,12 +14,21 @@ environment has what differs. */}}
 - --listen-metrics-urls=http://{{ $listen }}:2381
 - --initial-cluster=$(INITIAL_CLUSTER)
 - --initial-cluster-state=$(INITIAL_CLUSTER_STATE)
+{{- with include "kvd.mode" . }}
+- --high-availability-mode={{ . }}
+{{- if eq . "subdomain" }}
+- --shared-domain={{ include "kvd.domain" $ }}:{{ empty $.Values.gateway.domain | ternary 2379 $.Values.gateway.port }}
+{{- end }}
+{{- end }}
 {{- if $clients }}
 - --cert-file=/etc/kvd/clients/tls.crt
 - --key-file=/etc/kvd/clients/tls.key
 {{- if .Values.tls.clients.requireCertificates }}
 - --client-cert-auth
 - --trusted-ca-file=/etc/kvd/clients/ca.crt
+{{- if include "kvd.gateway-secret" . }}
+- --trusted-proxies=kvd-gateway
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if $peers }}

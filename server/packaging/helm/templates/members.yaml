@@ -47,26 +47,12 @@ spec:
         {{- end }}
     spec:
       {{- include "kvd.placement" . | nindent 6 }}
-      # kvd talks to no API server. The variables of services would begin with KVD_, like those that set kvd's flags.
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with .Values.deployment.serviceAccountName }}
-      serviceAccountName: {{ . }}
-      {{- end }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ . }}
-        {{- end }}
-      {{- end }}
-      securityContext:
-        {{- toYaml .Values.deployment.podSecurityContext | nindent 8 }}
+      {{- include "kvd.pod" . | nindent 6 }}
       # kvd ends at most 30 s after the signal, which comes after the pause in preStop.
       terminationGracePeriodSeconds: 45
       containers:
         - name: kvd
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "kvd.container" . | nindent 10 }}
           command:
             - kvd
             {{- include "kvd.flags" . | nindent 12 }}
@@ -113,15 +99,8 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
-          # Nodes need a moment to send new connections elsewhere.
-          lifecycle:
-            preStop: {sleep: {seconds: 5}}
           resources:
             {{- toYaml .Values.deployment.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvd}
             {{- if $clients }}

@@ -1,4 +1,4 @@
-{{- /* For clients: any member that is ready. */ -}}
+{{- /* For clients: any member that is ready, or any gateway. */ -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -35,7 +35,7 @@ spec:
       {{- end }}
   {{- end }}
   selector:
-    {{- include "kvd.selector" . | nindent 4 }}
+    {{- include (empty (include "kvd.mode" .) | ternary "kvd.selector" "kvd.gateway-selector") . | nindent 4 }}
 ---
 # Gives each member a name, at which the others find it.
 apiVersion: v1

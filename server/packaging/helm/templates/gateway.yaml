@@ -1,0 +1,66 @@
+{{- if include "kvd.mode" . }}
+{{- $secret := include "kvd.gateway-secret" . }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ include "kvd.name" . }}-gateway
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.gateway.replicaCount }}
+  selector:
+    matchLabels:
+      {{- include "kvd.gateway-selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "kvd.gateway-selector" . | nindent 8 }}
+    spec:
+      topologySpreadConstraints:
+        {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+        - topologyKey: {{ . }}
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "kvd.gateway-selector" $ | nindent 14 }}
+        {{- end }}
+      {{- with .Values.deployment.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      {{- include "kvd.pod" . | nindent 6 }}
+      containers:
+        - name: gateway
+          {{- include "kvd.container" . | nindent 10 }}
+          command:
+            - kvd
+            - gateway
+            - start
+            {{- include "kvd.gateway-flags" . | nindent 12 }}
+          ports:
+            - {name: clients, containerPort: 2379}
+          readinessProbe:
+            tcpSocket: {port: clients}
+            periodSeconds: 5
+          resources:
+            {{- toYaml .Values.gateway.resources | nindent 12 }}
+      {{- with $secret }}
+          volumeMounts:
+            - {name: gateway, mountPath: /etc/kvd/gateway, readOnly: true}
+      volumes:
+        - name: gateway
+          secret: {secretName: {{ . }}, defaultMode: 0440}
+      {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "kvd.name" . }}-gateway
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "kvd.gateway-selector" . | nindent 6 }}
+{{- end }}
