@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::encryption::{Encryption, encrypt};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::progress;
+use crate::{address, progress};
 
 /// Commands that finish within this time need no diagnosis.
 const PATIENCE: Duration = Duration::from_millis(250);
@@ -181,8 +181,7 @@ async fn examine_all(endpoints: &[String], encryption: &Encryption) -> Option<Ve
 
 /// Why an endpoint cannot answer, if that is clear.
 async fn examine(endpoint: &str, encryption: &Encryption) -> Option<Hopeless> {
-    let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
-    let address = address.trim_end_matches('/');
+    let (scheme, address, _path) = address::parts(endpoint);
     let is_encrypted = match scheme {
         "https" => true,
         "http" => false,

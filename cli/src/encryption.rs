@@ -183,9 +183,7 @@ pub(crate) async fn encrypt(
     stream: TcpStream,
 ) -> io::Result<Encrypted<TcpStream>> {
     let connector = Connector::new(settings).map_err(io::Error::other)?;
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    Ok(connector.connect(host, stream).await?)
+    Ok(connector.connect(crate::address::host(address), stream).await?)
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use crate::cobra;
 use crate::context::Context;
 use crate::encryption::{Encryption, EncryptionArgs};
 use crate::failure::Failure;
-use crate::print::Shown;
-use crate::{name, password};
+use crate::print::{Shown, terminal};
+use crate::{diagnosis, name, password};
 
 /// Command-line arguments.
 #[derive(Args, Debug, Default)]
@@ -22,6 +22,9 @@ pub(crate) struct GlobalArgs {
     /// Addresses of the members, separated by commas [default: 127.0.0.1:2379] [env: KVCTL_ENDPOINTS]
     #[arg(long, global = true, value_name = "HOST:PORT", action = ArgAction::Append)]
     endpoints: Vec<String>,
+    /// Use only the member with this name, at the address that the endpoints give for it
+    #[arg(long = "member", global = true, value_name = "NAME")]
+    only_member: Option<String>,
     /// Output format: simple, fields, json, protobuf or table [default: simple]
     #[arg(long, short = 'w', global = true, value_name = "FORMAT")]
     write_out: Option<String>,
@@ -79,6 +82,8 @@ pub(crate) struct Global {
     pub(crate) on_terminal: bool,
     /// Whether the command only says what it would change.
     pub(crate) dry_run: bool,
+    /// The name of the only member to use.
+    pub(crate) member: Option<String>,
 }
 
 /// Output format.
@@ -171,7 +176,15 @@ impl Global {
         let hex = args.hex.or_else(|| set("HEX").and_then(|value| parse_bool(&value)));
         let (hex, dry_run) = (hex.unwrap_or(false), args.dry_run);
         let on_terminal = stdout().is_terminal() && !name::is_etcds();
-        Ok(Self { options, encryption, format, hex, on_terminal, dry_run })
+        Ok(Self {
+            options,
+            encryption,
+            format,
+            hex,
+            on_terminal,
+            dry_run,
+            member: args.only_member,
+        })
     }
 
     /// The form of keys and values in the simple format.
@@ -183,9 +196,33 @@ impl Global {
         }
     }
 
-    /// Looks up the endpoints, if they are in DNS.
-    pub(crate) async fn discovered(self) -> Result<Self, Failure> {
-        Ok(Self { options: self.options.discovered().await?, ..self })
+    /// Looks up the endpoints, if they are in DNS or if a member is named.
+    pub(crate) async fn discovered(mut self) -> Result<Self, Failure> {
+        self.options = self.options.discovered().await?;
+        if let Some(name) = &self.member {
+            let found = Box::pin(diagnosis::explained(&self, self.endpoints_of(name)));
+            self.options.endpoints = found.await?;
+        }
+        Ok(self)
+    }
+
+    async fn endpoints_of(&self, name: &str) -> Result<Vec<String>, Failure> {
+        let client = self.client()?;
+        let mut members = client.member_list_serializable().await?.members;
+        members.retain(|member| !member.client_ur_ls.is_empty());
+        if let Some(member) = members.iter().find(|member| member.name == name) {
+            // It may advertise `localhost`, or a balancer that leads to any member.
+            let client = client.at(&member.client_ur_ls[0])?;
+            let status = client.status(&member.client_ur_ls[0]).await;
+            if status.is_ok_and(|it| it.header.unwrap_or_default().member_id != member.id) {
+                return Err(Failure::error(format!(
+                    "--member: another member answers at the address of {name}"
+                )));
+            }
+            return Ok(client.endpoints().collect());
+        }
+        let names: Vec<_> = members.iter().map(|it| terminal::key(it.name.as_bytes())).collect();
+        Err(Failure::bad_args(format!("--member: {name:?} is not one of {}", names.join(", "))))
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {

@@ -3,6 +3,7 @@
 //! server's code.
 
 mod abbreviations;
+mod address;
 mod cobra;
 mod command;
 mod context;

@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tower::ServiceExt as _;
 
+use crate::address;
 use crate::global::Global;
 
-const PATH: &str = "/metrics";
 /// More than any member answers.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
@@ -32,27 +32,27 @@ pub(crate) async fn read(
     client: &Client,
     endpoint: &str,
 ) -> Result<String, Failed> {
+    let (scheme, address, path) = address::parts(endpoint);
+    let path = format!("{path}/metrics");
     if global.encryption.covers(endpoint) {
-        let request = Request::get(PATH).body(tonic::body::Body::empty())?;
+        let request = Request::get(path).body(tonic::body::Body::empty())?;
         return text(client.channel().oneshot(request).await?).await;
     }
-    match endpoint.split_once("://").unwrap_or(("", endpoint)) {
-        ("unix", path) => ask(UnixStream::connect(path).await?, "localhost").await,
-        (_, address) => {
-            let address = address.trim_end_matches('/');
-            ask(TcpStream::connect(address).await?, address).await
-        }
+    match scheme {
+        "unix" => ask(UnixStream::connect(address).await?, "localhost", &path).await,
+        _ => ask(TcpStream::connect(address).await?, address, &path).await,
     }
 }
 
 async fn ask(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     host: &str,
+    path: &str,
 ) -> Result<String, Failed> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // It ends with the sender. An error also reaches the request.
     tokio::spawn(connection);
-    let request = Request::get(PATH).header(HOST, host).body(Empty::<Bytes>::new())?;
+    let request = Request::get(path).header(HOST, host).body(Empty::<Bytes>::new())?;
     text(sender.send_request(request).await?).await
 }
 
@@ -78,6 +78,16 @@ pub(crate) fn least(text: &str, name: &str) -> Option<f64> {
         labelled.rsplit_once("} ")?.1.trim().parse().ok()
     };
     text.lines().filter_map(value).reduce(f64::min)
+}
+
+/// The mean of a histogram for each value of its only label.
+pub(crate) fn means(text: &str, name: &str) -> Vec<(String, f64)> {
+    let mean = |line: &str| {
+        let (label, sum) = line.strip_prefix(name)?.strip_prefix("_sum")?.rsplit_once(' ')?;
+        let count = value(text, &format!("{name}_count{label}")).filter(|count| *count > 0.0)?;
+        Some((label.split('"').nth(1)?.to_owned(), sum.parse::<f64>().ok()? / count))
+    };
+    text.lines().filter_map(mean).collect()
 }
 
 /// The buckets of a histogram without further labels: upper limits, and how many values are not above them.
@@ -107,6 +117,13 @@ mod tests {
     fn labels_do_not_matter_for_the_least_value() {
         let text = "a{file=\"x y\"} 7\na{file=\"} \"} 5\na_b{c=\"\"} 1\na 2\n";
         assert_eq!((least(text, "a"), least(text, "b")), (Some(5.0), None));
+    }
+
+    #[test]
+    fn only_a_histogram_with_values_has_a_mean() {
+        let text =
+            "a_sum{To=\"x\"} 3\na_count{To=\"x\"} 2\na_sum{To=\"y\"} 0\na_count{To=\"y\"} 0\n";
+        assert_eq!(means(text, "a"), [("x".to_owned(), 1.5)]);
     }
 
     #[test]

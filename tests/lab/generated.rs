@@ -75,7 +75,35 @@ fn generated(topology: &str) -> Result<Option<(Network, tempfile::TempDir)>> {
         check_local(&read_yaml(&folder.path().join("kubeadm-local.yaml"))?)?;
     }
     check_kubeadm(&read_yaml(&folder.path().join("kubeadm.yaml"))?)?;
-    Ok(Some((Network::new(MEMBERS)?, folder)))
+    let network = Network::new(MEMBERS)?;
+    for name in ["kubeadm.yaml", "kubeadm-local.yaml"] {
+        let file = folder.path().join(name);
+        if file.exists() {
+            kubeadm_accepts(&network, &file)?;
+        }
+    }
+    Ok(Some((network, folder)))
+}
+
+fn kubeadm_accepts(network: &Network, file: &Path) -> Result<()> {
+    let Some(kubeadm) = tools::kubernetes("kubeadm") else {
+        tools::skip("generated", "no kubeadm: set KVD_KUBERNETES");
+        return Ok(());
+    };
+    // The operator's part. Without it, kubeadm looks for the newest version and for a default route.
+    let whole = format!(
+        "{}kubernetesVersion: v1.34.3\n---\napiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n\
+         localAPIEndpoint: {{advertiseAddress: {}}}\nnodeRegistration: {{name: m0, criSocket: 'unix:///none'}}\n",
+        fs::read_to_string(file)?,
+        Network::address(0)
+    );
+    let file = file.with_extension("whole");
+    fs::write(&file, whole)?;
+    let (kubeadm, config) = (kubeadm.to_string_lossy(), format!("--config={}", file.display()));
+    network::run(
+        "ip",
+        &["netns", "exec", &network.name(0), &kubeadm, "config", "validate", &config],
+    )
 }
 
 /// A tool must print nothing on standard error, because some only warn about unknown settings.

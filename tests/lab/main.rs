@@ -4,10 +4,12 @@
 mod addresses;
 mod balancers;
 mod crowd;
+mod doctor;
 mod failover;
 mod generated;
 mod measure;
-mod names;
 mod network;
+mod services;
+mod shared;
 mod site;
 mod writer;

@@ -109,7 +109,13 @@ impl Network {
         run("ip", &["netns", "exec", &self.switch(), "nft", &command])
     }
 
-    /// Stops dropping packets.
+    /// Drops all packets from an address, as a switch does that takes it for forged.
+    pub(crate) fn distrust(&self, address: Ipv4Addr) -> Result<()> {
+        let rule = format!("add rule bridge fault forward ip saddr {address} drop");
+        run("ip", &["netns", "exec", &self.switch(), "nft", &rule])
+    }
+
+    /// Stops dropping the packets of members.
     pub(crate) fn heal(&self) -> Result<()> {
         run("ip", &["netns", "exec", &self.switch(), "nft", "flush set bridge fault cut"])
     }

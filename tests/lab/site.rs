@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::network::{self, CLIENTS, Network};
 
 /// Where each host has its certificates, according to descriptions with `certificates`.
-pub(crate) const CERTIFICATES: &str = "/etc/kvd/pki";
+pub(crate) const CERTIFICATES: &str = "/run/pki";
 
 /// Time limit for all that is not measured.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -115,6 +115,25 @@ impl Site {
     /// The files of a host.
     pub(crate) fn files(&self, place: usize) -> PathBuf {
         self.folder.path().join(format!("h{place}"))
+    }
+
+    /// The folder with the description, `cluster.yaml`, and with the files of all hosts.
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Runs a script on a host, in [`Self::folder`], and returns all that it printed. It fails with its first command
+    /// that fails.
+    pub(crate) fn run(&self, place: usize, script: &str) -> Result<String> {
+        let programs = [tools::kvctl()?].into_iter().chain(tools::etcd("etcdctl"));
+        let folders = programs.filter_map(|it| Some(format!("{}:", it.parent()?.display())));
+        let script = format!("exec 2>&1\nPATH={}$PATH\n{script}", folders.collect::<String>());
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.network.name(place)]).args(shell(&script));
+        let output = command.current_dir(self.folder()).stdin(Stdio::null()).output()?;
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+        ensure!(output.status.success(), "{script}\n{printed}");
+        Ok(printed)
     }
 
     /// Starts a program of a host.
@@ -243,7 +262,9 @@ fn balancer(files: &Path) -> Result<Vec<String>> {
     let has = |name: &str| files.join(name).is_file();
     let files = files.display();
     if has("haproxy.cfg") {
-        Ok(shell(&format!("exec haproxy -db -f {files}/haproxy.cfg")))
+        Ok(shell(&format!(
+            "ln -s {files}/pki/etcd {CERTIFICATES}\nexec haproxy -db -f {files}/haproxy.cfg"
+        )))
     } else if has("nginx.conf") {
         Ok(shell(&format!("exec nginx -e stderr -g 'daemon off;' -c {files}/nginx.conf")))
     } else {

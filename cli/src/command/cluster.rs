@@ -92,7 +92,7 @@ impl RollingRestart {
         command.args(arguments);
         command.env("KVD_MEMBER_NAME", &member.name);
         // ssh takes addresses of IPv6 without brackets.
-        command.env("KVD_MEMBER_HOST", member.host().trim_matches(['[', ']']));
+        command.env("KVD_MEMBER_HOST", &member.host);
         command.env("KVD_MEMBER_ID", format!("{:x}", member.id));
         let ended = tokio::task::spawn_blocking(move || command.status()).await;
         let status = ended.map_err(|error| error.to_string())?;

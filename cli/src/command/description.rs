@@ -2,6 +2,7 @@
 
 mod entrance;
 mod foreign;
+mod mode;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,6 +15,7 @@ use serde::Deserialize;
 pub(super) use self::entrance::{
     AddressManager, Balancers, Bgp, CloudBalancer, Host, Program, Provider, VirtualAddress,
 };
+pub(super) use self::mode::{GATEWAY, Mode};
 use crate::failure::Failure;
 
 pub(crate) const HELP: &str = "\
@@ -36,9 +38,10 @@ Description of the cluster, in YAML:
   flags: [--quota-backend-bytes=8589934592]
 
   balancers:                      # hosts that spread clients over the members
-    program: haproxy              # or nginx, envoy
+    program: haproxy              # or nginx, envoy, ipvs
     hosts: [{name: lb1, address: 10.0.0.11}, {name: lb2, address: 10.0.0.12}]
-    domain: kv.example            # leads clients of a.kv.example to member a; needs certificates
+    domain: kv.example            # their name; needs certificates
+    mode: subdomain               # a.kv.example leads to member a; with path, kv.example/m/a does
   virtual-addresses:              # each is held by one healthy balancer; without balancers, by a member
   - address: 10.0.0.20
     interface: eth0               # default: the interface of the route to the address
@@ -54,7 +57,7 @@ Description of the cluster, in YAML:
   port: 2379                      # of balancers and virtual addresses; default: client-port
 
 Further files add settings of balancers and virtual addresses that you already have: a kubeconfig, or Konvoy's
-cluster.yaml.";
+cluster.yaml and inventory.yaml.";
 
 /// Folders beside those of the members.
 pub(super) const AUTHORITY: &str = "ca";
@@ -85,7 +88,7 @@ pub(super) struct Description {
     /// The folder of the certificates on the members' hosts. Without it, nothing is encrypted.
     pub(super) certificates: Option<String>,
     #[serde(default = "revocation_list")]
-    revocation_list: bool,
+    pub(super) revocation_list: bool,
     #[serde(default)]
     flags: Vec<String>,
     pub(super) balancers: Option<Balancers>,
@@ -159,10 +162,15 @@ impl Description {
     pub(super) fn read(files: &[PathBuf]) -> Result<Self, Failure> {
         let mut described = None;
         let mut added = Vec::new();
-        for file in files {
+        let read = |file: &PathBuf| {
+            let failed = |error| Failure::error(format!("{}: {error}", file.display()));
+            fs::read_to_string(file).map_err(failed)
+        };
+        let texts = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        let endpoint = foreign::control_plane_endpoint(&texts);
+        for (file, text) in files.iter().zip(texts) {
             let failed = |error: String| Failure::error(format!("{}: {error}", file.display()));
-            let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-            if let Some(settings) = foreign::parse(&text).map_err(failed)? {
+            if let Some(settings) = foreign::parse(&text, endpoint.as_deref()).map_err(failed)? {
                 added.push((file, settings));
             } else if described.is_none() {
                 let file = file.clone();
@@ -194,12 +202,11 @@ impl Description {
                 member.name
             ));
         }
-        let folder = read.members.iter().find(|member| OWN_FOLDERS.contains(&member.name.as_str()));
-        if let Some(member) = folder.filter(|_| read.certificates.is_some()) {
-            return Err(format!(
-                "members: the name {:?} is that of a folder for other certificates",
-                member.name
-            ));
+        let balancers = read.balancers.iter().flat_map(|it| &it.hosts).map(|host| &host.name);
+        let mut hosts = read.members.iter().map(|member| &member.name).chain(balancers);
+        let folder = hosts.find(|name| OWN_FOLDERS.contains(&name.as_str()));
+        if let Some(name) = folder.filter(|_| read.certificates.is_some()) {
+            return Err(format!("the name {name:?} is that of a folder for other certificates"));
         }
         let names: BTreeSet<_> = read.members.iter().map(|member| &member.name).collect();
         let addresses: BTreeSet<_> = read.members.iter().map(|member| member.address).collect();
@@ -286,11 +293,7 @@ impl Description {
 
     /// A member's command line, without the program.
     pub(super) fn flags(&self, member: &Member, topology: Topology) -> Vec<String> {
-        // Clients learn this address from the list of members. Through balancers, only a name leads to one member.
-        let advertised = match self.name_in_domain(member) {
-            Some(name) => format!("https://{name}:{}", self.port()),
-            None => self.url(member.address, self.client_port),
-        };
+        let advertised = self.url(member.address, self.client_port);
         let peer = self.url(member.address, self.peer_port);
         let peers = self
             .members
@@ -331,6 +334,7 @@ impl Description {
             let networks: Vec<String> = self.clients.iter().cloned().chain(balancers).collect();
             flags.push(format!("--client-networks={}", networks.join(",")));
         }
+        flags.extend(self.mode_flags());
         flags.extend_from_slice(&self.flags);
         flags
     }

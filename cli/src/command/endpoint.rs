@@ -84,6 +84,9 @@ pub(super) async fn asked(
     if !cluster {
         return Ok(global.options.endpoints.clone());
     }
+    if global.member.is_some() {
+        return Err(Failure::bad_args("--member and --cluster exclude each other"));
+    }
     let members = client.member_list().await.map_err(|error| {
         let mut failure = Failure::from(error);
         if name::is_etcds() {

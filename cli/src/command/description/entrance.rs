@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use super::foreign::Settings;
-use super::{Description, is_name};
+use super::{Description, Mode, is_name};
 
 /// The longest name that Linux gives an interface.
 const INTERFACE_BYTES_MAX: usize = 15;
@@ -23,8 +23,9 @@ const HOLDERS_MAX: usize = 32;
 pub(in crate::command) struct Balancers {
     pub(in crate::command) program: Program,
     pub(in crate::command) hosts: Vec<Host>,
-    /// The domain in which each member has a name.
-    domain: Option<String>,
+    /// The name of the balancers.
+    pub(super) domain: Option<String>,
+    pub(super) mode: Option<Mode>,
 }
 
 /// The program on the balancers.
@@ -34,6 +35,8 @@ pub(in crate::command) enum Program {
     Haproxy,
     Nginx,
     Envoy,
+    /// Linux's own balancer, which keepalived sets up.
+    Ipvs,
 }
 
 /// The program that moves virtual addresses.
@@ -143,6 +146,11 @@ impl Description {
         }
     }
 
+    /// Whether the balancers run no program but keepalived.
+    pub(in crate::command) fn uses_ipvs(&self) -> bool {
+        self.balancers.as_ref().is_some_and(|balancers| balancers.program == Program::Ipvs)
+    }
+
     /// Whether clients may come by IPv6.
     pub(in crate::command) fn has_v6(&self) -> bool {
         let virtual_ones = self.virtual_addresses.iter().map(|it| it.address);
@@ -150,18 +158,13 @@ impl Description {
         virtual_ones.chain(hosts).any(|address| address.is_ipv6())
     }
 
-    /// The name by which clients reach a certain member through the balancers.
-    pub(in crate::command) fn name_in_domain(&self, member: &super::Member) -> Option<String> {
-        let domain = self.balancers.as_ref()?.domain.as_ref()?;
-        Some(format!("{}.{domain}", member.name))
-    }
-
     /// All names and addresses, besides a member's own, that clients use to connect.
     pub(in crate::command) fn entrances(&self) -> Vec<String> {
         let balancers = self.balancers.iter().flat_map(|balancers| &balancers.hosts);
         let virtual_ones = self.virtual_addresses.iter().map(|it| it.address);
         let addresses = balancers.map(|host| host.address).chain(virtual_ones);
-        addresses.map(|address| address.to_string()).chain(self.names.iter().cloned()).collect()
+        let names = self.names.iter().chain(self.domain()).cloned();
+        addresses.map(|address| address.to_string()).chain(names).collect()
     }
 
     /// Warns of members that add no safety, and of a balancer that clients cannot do without.
@@ -235,16 +238,7 @@ impl Description {
             let name = &host.name;
             return Err(format!("balancers: {name:?} is not a name of letters, digits and -_."));
         }
-        let domain = self.balancers.as_ref().and_then(|balancers| balancers.domain.as_ref());
-        if let Some(domain) = domain {
-            if !is_name(domain) {
-                return Err(format!("balancers: {domain:?} is not a domain"));
-            }
-            // Only encrypted connections begin with the name of their server.
-            if self.certificates.is_none() {
-                return Err("balancers: a domain needs certificates".to_owned());
-            }
-        }
+        self.check_mode().map_err(|reason| format!("balancers: {reason}"))?;
         // A balancer and a member would need the same ports.
         let members = self.members.iter().map(|member| (&member.name, member.address));
         let all: Vec<_> =
@@ -279,6 +273,19 @@ impl Description {
     /// Checks whether the chosen program can move the virtual addresses.
     fn check_manager(&self) -> Result<(), String> {
         let has_v6 = self.virtual_addresses.iter().any(|it| it.address.is_ipv6());
+        if self.uses_ipvs() {
+            let is_v4 = !self.has_v6() && self.members.iter().all(|it| it.address.is_ipv4());
+            let by_keepalived = self.address_manager == AddressManager::Keepalived;
+            if self.virtual_addresses.is_empty() || !by_keepalived || !is_v4 {
+                return Err(
+                    "balancers: ipvs needs IPv4, and virtual-addresses that keepalived moves"
+                        .to_owned(),
+                );
+            }
+            if self.virtual_addresses.iter().any(|it| it.strict) {
+                return Err("virtual-addresses: with ipvs, none can be strict".to_owned());
+            }
+        }
         match self.address_manager {
             AddressManager::Bird if self.bgp.as_ref().is_none_or(|bgp| bgp.routers.is_empty()) => {
                 Err("address-manager: bird needs the routers under bgp".to_owned())
@@ -360,18 +367,6 @@ mod tests {
             "members:\n- {name: a, address: 10.0.0.1}\n- {name: b, address: 10.0.0.2}\n"
         );
         assert_eq!(Description::parse(&three).unwrap().weak_points(), [""; 0]);
-    }
-
-    #[test]
-    fn members_are_known_by_their_names_in_a_domain() {
-        let cluster = described(
-            "certificates: /pki\nport: 6443\nbalancers:\n  program: nginx\n  domain: kv.example\n  hosts: [{name: lb, address: 10.0.0.9}]\n",
-        );
-        let cluster = cluster.unwrap();
-        let flags = cluster.flags(&cluster.members[1], Topology::Stacked);
-        let advertised = "--advertise-client-urls=https://b.kv.example:6443";
-        assert!(flags.contains(&advertised.to_owned()), "{flags:?}");
-        cluster.verify(Topology::Stacked).unwrap();
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Settings of balancers and virtual addresses in the files of other tools: a kubeconfig, and Konvoy's `cluster.yaml`.
+//! Settings of balancers and virtual addresses in the files of other tools: a kubeconfig, and Konvoy's `cluster.yaml`
+//! and `inventory.yaml`.
 //!
 //! These files say much more, which is ignored.
 
@@ -26,6 +27,18 @@ struct Document {
     kind: Option<String>,
     clusters: Option<Vec<Entry>>,
     spec: Option<Spec>,
+    all: Option<Inventory>,
+}
+
+/// The group of all hosts in Konvoy's inventory.
+#[derive(Deserialize)]
+struct Inventory {
+    vars: Option<Variables>,
+}
+
+#[derive(Deserialize)]
+struct Variables {
+    control_plane_endpoint: Option<String>,
 }
 
 /// An entry of a kubeconfig.
@@ -83,9 +96,19 @@ fn or_empty<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Keepalived>, D
     Option::deserialize(value).map(Option::unwrap_or_default).map(Some)
 }
 
-/// Reads the settings, or returns `None` if this is not such a file.
-pub(super) fn parse(text: &str) -> Result<Option<Settings>, String> {
-    let is_foreign = |document: &Document| document.kind.is_some() || document.clusters.is_some();
+/// The endpoint of Konvoy's control plane in any of these files. That of `cluster.yaml` overrides the inventory's.
+pub(super) fn control_plane_endpoint(texts: &[String]) -> Option<String> {
+    let find = |endpoint: fn(Document) -> Option<String>| {
+        let documents = texts.iter().flat_map(|text| serde_saphyr::from_multiple(text)).flatten();
+        documents.filter_map(endpoint).find(|endpoint| !endpoint.is_empty())
+    };
+    find(|it| it.spec?.kubernetes?.control_plane?.control_plane_endpoint_override)
+        .or_else(|| find(|it| it.all?.vars?.control_plane_endpoint))
+}
+
+/// Reads the settings, or returns `None` if this is not such a file. `endpoint` is the [`control_plane_endpoint`].
+pub(super) fn parse(text: &str, endpoint: Option<&str>) -> Result<Option<Settings>, String> {
+    let is_foreign = |it: &Document| it.kind.is_some() || it.clusters.is_some() || it.all.is_some();
     // `Description::parse` reports the errors of a description.
     let Ok(documents) = serde_saphyr::from_multiple::<Document>(text) else { return Ok(None) };
     if !documents.iter().any(is_foreign) {
@@ -96,6 +119,9 @@ pub(super) fn parse(text: &str) -> Result<Option<Settings>, String> {
         for entry in document.clusters.into_iter().flatten() {
             settings.enter_at(&entry.cluster.server, None)?;
         }
+        if let Some(endpoint) = document.all.and(endpoint) {
+            settings.enter_at(endpoint, None)?;
+        }
         let Some(spec) = document.spec else { continue };
         if let Some(elb) = spec.aws.and_then(|aws| aws.elb) {
             settings.port = settings.port.or(elb.api_server_port);
@@ -104,9 +130,9 @@ pub(super) fn parse(text: &str) -> Result<Option<Settings>, String> {
             settings.cloud = Some(CloudBalancer { provider: Provider::Aws, internal });
         }
         if let Some(plane) = spec.kubernetes.and_then(|kubernetes| kubernetes.control_plane)
-            && let Some(endpoint) = plane.control_plane_endpoint_override
+            && let Some(endpoint) = endpoint
         {
-            settings.enter_at(&endpoint, plane.keepalived)?;
+            settings.enter_at(endpoint, plane.keepalived)?;
         }
     }
     Ok(Some(settings))
@@ -142,7 +168,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Settings {
-        parse(text).unwrap().unwrap()
+        parse(text, control_plane_endpoint(&[text.to_owned()]).as_deref()).unwrap().unwrap()
     }
 
     fn plane(keepalived: &str) -> Settings {
@@ -186,17 +212,30 @@ mod tests {
     }
 
     #[test]
+    fn the_inventory_has_the_address_unless_it_is_overridden() {
+        let address = |given: &str| {
+            let settings = read(&format!(
+                "all: {{vars: {{control_plane_endpoint: '10.0.50.1:6443'}}}}\n---\n\
+                 kind: ClusterConfiguration\n\
+                 spec: {{kubernetes: {{controlPlane: {{keepalived: {{}}, controlPlaneEndpointOverride: '{given}'}}}}}}"
+            ));
+            settings.address.unwrap().address.to_string()
+        };
+        assert_eq!(["", "10.0.50.2:6443"].map(address), ["10.0.50.1", "10.0.50.2"]);
+    }
+
+    #[test]
     fn a_kubeconfig_names_the_balancer() {
         let text = "clusters: [{cluster: {server: 'https://balancer.example:6443'}, name: it}]";
         let settings = read(text);
         let found = (settings.port, settings.name.as_deref());
         assert_eq!(found, (Some(6443), Some("balancer.example")));
         let wrong = "clusters: [{cluster: {server: 'https://a b'}}]";
-        assert!(parse(wrong).unwrap_err().contains("a b"));
+        assert!(parse(wrong, None).unwrap_err().contains("a b"));
     }
 
     #[test]
     fn descriptions_are_no_such_files() {
-        assert!(parse("members: [{name: a, address: 10.0.0.1}]").unwrap().is_none());
+        assert!(parse("members: [{name: a, address: 10.0.0.1}]", None).unwrap().is_none());
     }
 }

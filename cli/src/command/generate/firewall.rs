@@ -38,7 +38,7 @@ pub(super) fn rules(cluster: &Description) -> String {
 }
 
 /// Rules that admit these addresses and networks to a port.
-fn admit(port: u16, sources: &[String]) -> String {
+pub(super) fn admit(port: u16, sources: &[String]) -> String {
     let mut rules = String::new();
     for (family, is_v6) in [("ip", false), ("ip6", true)] {
         let of_family = sources.iter().filter(|source| source.contains(':') == is_v6);

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use kvd_config::Topology;
 
-use super::{CHECK, turn};
+use super::{CHECK, ipvs, turn};
 use crate::command::description::{Description, VirtualAddress};
 
 /// The highest priority of a healthy host. The lowest is 31 less, because 32 hosts at most can hold an address.
@@ -93,7 +93,10 @@ fn config(
     let is_strict = cluster.virtual_addresses.iter().any(|it| it.strict);
     for Check { name, path, fall } in ORDER.into_iter().chain(is_strict.then_some(STRICT)) {
         let question = format!("--fail http://127.0.0.1:{}{path}", cluster.metrics_port);
-        text.push_str(&script_of(name, &question, fall));
+        // With IPVS, the host runs no other program that could fail.
+        if !cluster.uses_ipvs() {
+            text.push_str(&script_of(name, &question, fall));
+        }
     }
     // API servers on the same hosts share the first address. Any answer shows that one lives.
     let api = cluster.control_plane(topology);
@@ -104,7 +107,11 @@ fn config(
     let hosts = cluster.holders().len();
     for (at, (it, id)) in cluster.virtual_addresses.iter().zip(cluster.router_ids()).enumerate() {
         let priority = PRIORITY_MAX - turn(rank, at, hosts);
-        text.push_str(&instance(it, id, priority, at, at == 0 && api.is_some()));
+        let checks = (!cluster.uses_ipvs()).then(|| tracked(it, at == 0 && api.is_some()));
+        text.push_str(&instance(it, id, priority, at, &checks.unwrap_or_default()));
+    }
+    if cluster.uses_ipvs() {
+        text.push_str(&ipvs::servers(cluster));
     }
     text
 }
@@ -122,9 +129,8 @@ fn script_of(name: &str, question: &str, fall: u32) -> String {
     )
 }
 
-fn instance(it: &VirtualAddress, id: u8, priority: usize, at: usize, has_api: bool) -> String {
-    let address = it.address;
-    let interface = it.interface.clone().unwrap_or_else(|| format!("$INTERFACE_{at}"));
+/// The checks that decide which host holds an address.
+fn tracked(it: &VirtualAddress, has_api: bool) -> String {
     let weighted = ORDER.iter().map(|check| format!("    {} weight -{LOSS}\n", check.name));
     let mut checks: String = weighted.collect();
     if has_api {
@@ -134,6 +140,12 @@ fn instance(it: &VirtualAddress, id: u8, priority: usize, at: usize, has_api: bo
         // A failed check without a weight makes a host give the address up, even if no other host takes it.
         checks.push_str(&format!("    {}\n", STRICT.name));
     }
+    format!("  track_script {{\n{checks}  }}\n")
+}
+
+fn instance(it: &VirtualAddress, id: u8, priority: usize, at: usize, checks: &str) -> String {
+    let address = it.address;
+    let interface = it.interface.clone().unwrap_or_else(|| format!("$INTERFACE_{at}"));
     format!(
         "\n\
          vrrp_instance {address} {{\n  \
@@ -144,10 +156,8 @@ fn instance(it: &VirtualAddress, id: u8, priority: usize, at: usize, has_api: bo
            advert_int 0.5\n  \
            virtual_ipaddress {{\n    \
              {address}\n  \
-           }}\n  \
-           track_script {{\n\
-         {checks}  \
            }}\n\
+         {checks}\
          }}\n",
     )
 }

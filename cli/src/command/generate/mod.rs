@@ -8,6 +8,7 @@ mod cloud;
 mod envoy;
 mod firewall;
 mod haproxy;
+mod ipvs;
 mod keepalived;
 mod kubernetes;
 mod nginx;
@@ -134,6 +135,7 @@ fn balancers(cluster: &Description) -> Vec<(String, String)> {
         Program::Nginx => {
             vec![("nginx.conf", nginx::config(cluster)), ("members.js", nginx::script(cluster))]
         }
+        Program::Ipvs => ipvs::files(cluster),
         Program::Envoy => vec![("envoy.yaml", envoy::config(cluster))],
     };
     let of = |host: &description::Host| {

@@ -66,7 +66,8 @@ async fn of_server(address: &str, global: &Global) -> Result<Vec<Certificate>, F
     let settings =
         ClientSettings { skips_verification: true, ..global.encryption.settings.clone() };
     let limit: Duration = global.options.connect_timeout;
-    let stream = timeout(limit, connect(settings, address.trim_end_matches('/'))).await;
+    let (_, server, _path) = crate::address::parts(address);
+    let stream = timeout(limit, connect(settings, server)).await;
     let stream = stream.map_err(|_| failed(format!("no connection within {limit:?}")))?;
     Ok(stream.map_err(|error| failed(error.to_string()))?.server())
 }

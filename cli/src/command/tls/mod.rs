@@ -10,7 +10,7 @@ use kvd_tls::issue::Order;
 
 use self::vault::Vault;
 use super::Outcome;
-use super::description::{API_SERVERS, Description, HELP, Member};
+use super::description::{API_SERVERS, Description, GATEWAY, HELP, Member, Mode};
 use crate::failure::Failure;
 use crate::global::Global;
 
@@ -49,6 +49,9 @@ struct Issue {
     /// How many days certificates are valid; an authority is valid ten times as long
     #[arg(long, value_name = "DAYS", default_value = "365", value_parser = clap::value_parser!(i32).range(1..=36500))]
     days: i32,
+    /// Make each member's certificate valid for all names in the balancers' domain; a stolen key then passes for all
+    #[arg(long)]
+    wildcard: bool,
     /// Description of the cluster, in YAML, as for `generate`
     #[arg(value_name = "FILE", required = true, long_help = HELP)]
     files: Vec<PathBuf>,
@@ -59,6 +62,9 @@ struct Rotate {
     /// Replace the authority, too. Both are valid until the next `rotate`, so bring the files to all members first
     #[arg(long)]
     ca: bool,
+    /// Replace only the certificates of this member or balancer
+    #[arg(long, value_name = "NAME", conflicts_with = "ca")]
+    only: Option<String>,
     #[command(flatten)]
     issue: Issue,
 }
@@ -75,28 +81,38 @@ struct Revoke {
 
 impl Tls {
     pub(super) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        if global.member.is_some() && !matches!(self.action, Action::Inspect(_)) {
+            return Err(Failure::bad_args(
+                "--member chooses a connection; for the files of one member, use `rotate --only`",
+            ));
+        }
         match self.action {
             // Nothing is written before the description was read.
             Action::Init(issue) => {
-                let cluster = Description::read(&issue.files)?;
+                let cluster = issue.cluster()?;
                 let vault = Vault::create(&issue.output, 10 * issue.days)?;
                 issue.all(&cluster, vault, |_| true)
             }
             Action::AddMember(issue) => {
-                let cluster = Description::read(&issue.files)?;
+                let cluster = issue.cluster()?;
                 let vault = Vault::open(&issue.output)?;
                 let is_new = |host: &str| !issue.output.join(host).join("pki").exists();
                 issue.all(&cluster, vault, is_new)
             }
-            Action::Rotate(Rotate { ca, issue }) => {
-                let cluster = Description::read(&issue.files)?;
+            Action::Rotate(Rotate { ca, only, issue }) => {
+                let cluster = issue.cluster()?;
+                if let Some(name) = only.as_ref().filter(|name| !hosts(&cluster).contains(name)) {
+                    return Err(Failure::bad_args(format!(
+                        "--only: no host with certificates is called {name:?}"
+                    )));
+                }
                 let mut vault = Vault::open(&issue.output)?;
                 if ca {
                     vault.replace(10 * issue.days)?;
-                } else {
+                } else if only.is_none() {
                     vault.forget_previous()?;
                 }
-                issue.all(&cluster, vault, |_| true)
+                issue.all(&cluster, vault, |host| only.as_ref().is_none_or(|only| only == host))
             }
             Action::Revoke(Revoke { output, certificates }) => {
                 let mut vault = Vault::open(&output)?;
@@ -108,8 +124,27 @@ impl Tls {
     }
 }
 
+/// The balancers that end the encryption, and so need certificates.
+fn gateways(cluster: &Description) -> impl Iterator<Item = &String> {
+    let balancers = cluster.balancers.iter().filter(|_| cluster.mode() == Some(Mode::Path));
+    balancers.flat_map(|balancers| &balancers.hosts).map(|host| &host.name)
+}
+
+/// All hosts in the description that need certificates.
+fn hosts(cluster: &Description) -> Vec<&String> {
+    cluster.members.iter().map(|member| &member.name).chain(gateways(cluster)).collect()
+}
+
 impl Issue {
-    /// Makes the certificates of the selected members, and those of API servers on other hosts.
+    fn cluster(&self) -> Result<Description, Failure> {
+        let cluster = Description::read(&self.files)?;
+        if self.wildcard && cluster.domain_of_members().is_none() {
+            return Err(Failure::bad_args("--wildcard needs balancers with the mode subdomain"));
+        }
+        Ok(cluster)
+    }
+
+    /// Makes the certificates of the selected hosts, and those of API servers on other hosts.
     fn all(
         &self,
         cluster: &Description,
@@ -118,7 +153,7 @@ impl Issue {
     ) -> Result<Outcome, Failure> {
         let members = cluster.members.iter().filter(|member| selected(&member.name));
         let members: Vec<&Member> = members.collect();
-        if members.is_empty() {
+        if !hosts(cluster).iter().any(|host| selected(host)) {
             return Err(Failure::error("all members in the description have certificates"));
         }
         for member in members {
@@ -127,9 +162,7 @@ impl Issue {
             let mut names: Vec<String> = names.map(str::to_owned).to_vec();
             names.sort();
             names.dedup();
-            // Balancers pass encrypted connections on, so clients check the member's certificate for their address.
-            let mut entrances = [&names[..], &cluster.entrances()].concat();
-            entrances.extend(cluster.name_in_domain(member));
+            let entrances = [names.clone(), self.shared_names(cluster, member)].concat();
             for (file, names) in [("server", entrances), ("peer", names)] {
                 let owner = Order { names, for_server: true, ..self.client(&member.name) };
                 vault.issue(&format!("{}/pki/etcd/{file}", member.name), &owner)?;
@@ -138,10 +171,30 @@ impl Issue {
             vault.issue(&format!("{}/pki/etcd/healthcheck-client", member.name), &probe)?;
             self.api_server(&mut vault, &member.name)?;
         }
+        for host in gateways(cluster).filter(|host| selected(host)) {
+            vault.share(&format!("{host}/pki/etcd"))?;
+            let names = cluster.entrances();
+            let shown = Order { names, for_server: true, for_client: false, ..self.client(host) };
+            vault.issue(&format!("{host}/pki/etcd/server"), &shown)?;
+            vault.issue(&format!("{host}/pki/etcd/gateway-client"), &self.client(GATEWAY))?;
+        }
         if selected(API_SERVERS) {
             self.api_server(&mut vault, API_SERVERS)?;
         }
-        Ok(Outcome::printed(vault.written()))
+        let warning =
+            "with --wildcard, the stolen key of one member passes for every host in the domain";
+        let stderr = self.wildcard.then(|| warning.to_owned()).into_iter().collect();
+        Ok(Outcome { stderr, ..Outcome::printed(vault.written()) })
+    }
+
+    /// If balancers pass encrypted connections on, clients look for their addresses in the member's certificate.
+    fn shared_names(&self, cluster: &Description, member: &Member) -> Vec<String> {
+        if cluster.mode() == Some(Mode::Path) {
+            return Vec::new();
+        }
+        let label = if self.wildcard { "*" } else { &member.name };
+        let own = cluster.domain_of_members().map(|domain| format!("{label}.{domain}"));
+        cluster.entrances().into_iter().chain(own).collect()
     }
 
     /// Makes the files with which an API server on this host connects.

@@ -65,6 +65,7 @@ impl Vault {
         }
         let (next, bridge) = self.authority.succeed(&name(), days).map_err(impossible)?;
         let old = std::mem::replace(&mut self.authority, next);
+        self.write(&format!("{AUTHORITY}/previous.key"), &old.own().key, true)?;
         let old = old.own().certificate.clone();
         self.write(&format!("{AUTHORITY}/previous.crt"), &old, false)?;
         self.write(&format!("{AUTHORITY}/bridge.crt"), &bridge, false)?;
@@ -75,9 +76,11 @@ impl Vault {
     /// Ends the time in which two authorities are valid.
     pub(super) fn forget_previous(&mut self) -> Result<(), Failure> {
         if self.previous.take().is_some() {
-            for name in ["previous.crt", "bridge.crt"] {
+            for name in ["previous.crt", "bridge.crt", "previous.key"] {
                 let path = self.output.join(AUTHORITY).join(name);
-                fs::remove_file(&path).map_err(|error| failed(&path, &error))?;
+                if path.exists() {
+                    fs::remove_file(&path).map_err(|error| failed(&path, &error))?;
+                }
             }
         }
         Ok(())
@@ -130,7 +133,13 @@ impl Vault {
 
     /// Writes the authority's revocation list, and returns it.
     fn write_revoked(&mut self, serials: BTreeSet<Vec<u8>>) -> Result<String, Failure> {
-        let list = self.authority.revoke(serials, LIST_DAYS).map_err(impossible)?;
+        let mut list = self.authority.revoke(serials.clone(), LIST_DAYS).map_err(impossible)?;
+        // OpenSSL applies a list only to the certificates of its signer, so the old authority signs one, too.
+        let key = fs::read_to_string(self.output.join(AUTHORITY).join("previous.key"));
+        if let (Some((certificate, _)), Ok(key)) = (self.previous.clone(), key) {
+            let old = Authority::open(Issued { certificate, key }).map_err(impossible)?;
+            list.push_str(&old.revoke(serials, LIST_DAYS).map_err(impossible)?);
+        }
         self.write(&format!("{AUTHORITY}/revoked.crl"), &list, false)?;
         Ok(list)
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::figures::Figures;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::metrics;
+use crate::{address, metrics};
 
 /// How long a member may take to answer. A slower one counts as silent, so that the others are shown in time.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -29,6 +29,8 @@ pub(crate) struct Seen {
     pub(crate) name: String,
     pub(crate) is_learner: bool,
     pub(crate) endpoint: String,
+    /// The member's host, by its peer URL, because its endpoint may be that of a balancer.
+    pub(crate) host: String,
     /// The error is the reason why it did not answer.
     pub(crate) answer: Result<Answer, String>,
 }
@@ -102,6 +104,7 @@ impl<'a> Reader<'a> {
             name: member.name.clone(),
             is_learner: member.is_learner,
             endpoint: own.cloned().unwrap_or_default(),
+            host: member.peer_ur_ls.first().or(own).map_or("", |url| address::host(url)).to_owned(),
             answer: Err(String::new()),
         };
         let (route, status) = match self.find(member).await {

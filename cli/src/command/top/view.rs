@@ -33,6 +33,8 @@ pub(crate) struct Row {
     pub(crate) id: u64,
     pub(crate) name: String,
     pub(crate) endpoint: String,
+    /// The member's host, by its peer URL, because its endpoint may be that of a balancer.
+    pub(crate) host: String,
     pub(crate) is_learner: bool,
     /// The error is the reason why the member does not answer.
     pub(crate) state: Result<State, String>,
@@ -58,6 +60,8 @@ pub(crate) struct State {
     /// Time until the first of the member's certificates expires.
     pub(crate) certificate_seconds: Option<f64>,
     pub(crate) disk_is_nearly_full: bool,
+    /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
+    pub(crate) round_trips: Vec<(String, f64)>,
     /// The problems that the member reports, without alarms.
     pub(crate) errors: Vec<String>,
 }
@@ -80,6 +84,7 @@ impl View {
             id: seen.id,
             name: seen.name.clone(),
             endpoint: seen.endpoint.clone(),
+            host: seen.host.clone(),
             is_learner: seen.is_learner,
             state: seen.answer.as_ref().map_err(Clone::clone).map(|answer| {
                 let earlier = before.and_then(|all| all.iter().find(|it| it.id == seen.id));
@@ -137,14 +142,6 @@ impl View {
     }
 }
 
-impl Row {
-    /// The host in the member's address.
-    pub(crate) fn host(&self) -> &str {
-        let address = self.endpoint.split_once("://").map_or(&*self.endpoint, |(_, rest)| rest);
-        address.rsplit_once(':').map_or(address, |(host, _)| host)
-    }
-}
-
 impl State {
     fn new(
         seen: &Seen,
@@ -179,6 +176,7 @@ impl State {
             sync_seconds: figures.as_ref().and_then(Figures::sync_p99_seconds),
             certificate_seconds: figures.as_ref().and_then(|it| it.certificate_seconds),
             disk_is_nearly_full: figures.as_ref().is_some_and(|it| it.disk_is_nearly_full),
+            round_trips: figures.as_ref().map(|it| it.round_trips.clone()).unwrap_or_default(),
             errors: complaints(status),
         }
     }
@@ -217,7 +215,7 @@ pub(crate) mod tests {
 
     fn seen(id: u64, name: &str, endpoint: &str, answer: Result<Answer, String>) -> Seen {
         let (name, endpoint) = (name.to_owned(), endpoint.to_owned());
-        Seen { id, name, is_learner: false, endpoint, answer }
+        Seen { id, name, is_learner: false, endpoint, host: String::new(), answer }
     }
 
     fn status(id: u64, raft_index: u64, errors: &[&str]) -> StatusResponse {
@@ -274,15 +272,6 @@ pub(crate) mod tests {
         assert_eq!((&follower["behind"], &follower["watchers"]), (&json!(7), &Value::Null));
         assert_eq!(follower["errors"], json!(["etcdserver: too slow"]));
         assert_eq!((&silent["error"], &silent["id"]), (&json!("connection refused"), &json!("2c")));
-    }
-
-    #[test]
-    fn a_host_stands_in_each_form_of_an_address() {
-        let view = View::new(None, &after());
-        let host = |endpoint: &str| {
-            Row { endpoint: endpoint.to_owned(), ..view.rows[0].clone() }.host().to_owned()
-        };
-        assert_eq!(["https://[::1]:2379", "a:1", "a"].map(host), ["[::1]", "a", "a"]);
     }
 
     #[test]
