@@ -168,7 +168,9 @@ fn without(endpoints: &[String], left_out: usize) -> Vec<String> {
 fn until_refused(caller: &Caller, endpoint: &str) -> anyhow::Result<Status> {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {
-        if let Err(status) = caller.raw_put(endpoint, "grows", vec![b'g'; 1000]) {
+        let refusal = caller.raw_put(endpoint, "grows", vec![b'g'; 1000]).err();
+        // A write that the member took before its next check may wait for room in the log, and time out.
+        if let Some(status) = refusal.filter(|it| it.message() != "etcdserver: request timed out") {
             return Ok(status);
         }
     }
