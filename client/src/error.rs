@@ -89,7 +89,7 @@ pub(crate) enum Verdict {
 
 /// Classifies the failure of one attempt.
 ///
-/// Only three things prove that nothing happened: the client or its proxy could not connect, the server was shutting
+/// Only three things prove that nothing happened: the client or its proxy could not send it, the server was shutting
 /// down and says that it did not look at the request, or the server says that it proposed nothing. A broken connection
 /// proves nothing.
 pub(crate) fn judge(status: &Status) -> Verdict {
@@ -174,6 +174,8 @@ pub(crate) fn is_unreachable(status: &Status) -> bool {
 fn was_not_looked_at(status: &Status) -> bool {
     causes(status).any(|error| {
         error.is::<tonic::ConnectError>()
+            // With HTTP/2, hyper cancels only requests that were still in its queue when the connection ended.
+            || error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
             || error.downcast_ref::<h2::Error>().is_some_and(is_turned_away)
     })
 }

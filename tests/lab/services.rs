@@ -28,7 +28,7 @@ fn serve_by(namespace: &str, members: usize) -> Result<()> {
 
 #[test]
 fn old_connections_spread_to_a_member_that_returns_to_a_service() -> Result<()> {
-    let settings = "flags: [--max-connection-age=2s]";
+    let settings = "flags: [--max-connection-age=500ms]";
     let Some(site) = Site::new("service", &["curl"], 0, settings)? else { return Ok(()) };
     let namespace = site.network.name(CLIENTS);
     serve_by(&namespace, MEMBERS - 1)?;
@@ -45,6 +45,10 @@ fn old_connections_spread_to_a_member_that_returns_to_a_service() -> Result<()> 
             anyhow::Ok(shares)
         };
         ensure!(shares().await?.len() == MEMBERS - 1);
+        // Some of these writes begin just when their connection ends.
+        for _ in 0..200 {
+            shares().await?;
+        }
         serve_by(&namespace, MEMBERS)?;
         let begin = Instant::now();
         loop {
