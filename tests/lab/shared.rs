@@ -25,6 +25,12 @@ web() { curl -isS --noproxy '*' -m 20 --cacert $ETCDCTL_CACERT --cert $ETCDCTL_C
 #[test]
 fn subdomains_through_haproxy() -> Result<()> {
     let Some(scene) = Scene::checked("haproxy", "subdomain")? else { return Ok(()) };
+    let cluster = format!("{{server: '{SHARED}', certificate-authority: ca/ca.crt}}");
+    let config = format!("clusters: [{{name: kv, cluster: {cluster}}}]");
+    fs::write(scene.site.folder().join("kubeconfig"), config)?;
+    let imported = "unset ETCDCTL_ENDPOINTS ETCDCTL_CACERT; export XDG_CONFIG_HOME=$PWD
+        kvctl context import kubeconfig kubeconfig; kvctl --context=kubernetes endpoint health";
+    scene.expect(imported, &format!("{SHARED} is healthy"))?;
     scene.a_missing_name_is_found_and_mended()
 }
 

@@ -62,13 +62,15 @@ enum Source {
     /// Take the etcd of the kubeadm control plane on this host
     ///
     /// Reads --etcd-servers and the files of certificates from manifests/kube-apiserver.yaml. Without this file, takes
-    /// the certificates in pki/etcd, and the member on this host. A kubeconfig itself does not say where etcd is. The
-    /// files of keys belong to root.
+    /// the certificates in pki/etcd, and the member on this host. The files of keys belong to root.
+    ///
+    /// With a file in the form of a kubeconfig, takes the server and the files of certificates of its current context.
+    /// The server must be a member or its balancer, and not an API server.
     #[command(alias = "kubeadm")]
     Kubeconfig {
-        /// Folder of the control plane
+        /// Folder of the control plane, or a file
         #[arg(default_value = "/etc/kubernetes")]
-        folder: PathBuf,
+        path: PathBuf,
         /// Name of the context
         #[arg(long, default_value = "kubernetes")]
         name: String,
@@ -110,9 +112,10 @@ impl ContextArgs {
             ContextCommand::Add { name, secrets } => {
                 add(&mut contexts, name, Context::new(typed.settings()), &secrets)?
             }
-            ContextCommand::Import { source: Source::Kubeconfig { folder, name } } => {
+            ContextCommand::Import { source: Source::Kubeconfig { path, name } } => {
                 let none = Secrets { save_password: false };
-                add(&mut contexts, name, context::kubernetes(&folder)?, &none)?
+                let read = if path.is_file() { context::kubeconfig } else { context::kubernetes };
+                add(&mut contexts, name, read(&path)?, &none)?
             }
             ContextCommand::Import { source: Source::Env { name, secrets } } => {
                 add(&mut contexts, name, from_variables(env), &secrets)?

@@ -172,10 +172,10 @@ impl Description {
             let failed = |error: String| Failure::error(format!("{}: {error}", file.display()));
             if let Some(settings) = foreign::parse(&text, endpoint.as_deref()).map_err(failed)? {
                 added.push((file, settings));
-            } else if described.is_none() {
-                let file = file.clone();
-                described = Some(Self { file, ..Self::parse(&text).map_err(failed)? });
-            } else {
+                continue;
+            }
+            let cluster = Self { file: file.clone(), ..Self::parse(&text).map_err(failed)? };
+            if described.replace(cluster).is_some() {
                 return Err(failed("a second description of a cluster; one is needed".to_owned()));
             }
         }

@@ -2,6 +2,7 @@
 //!
 //! A context gives the same settings as the global flags, by their names. Flags and environment variables win.
 
+mod kubeconfig;
 mod kubernetes;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::{fs, path};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::kubeconfig::kubeconfig;
 pub(crate) use self::kubernetes::kubernetes;
 use crate::failure::Failure;
 

@@ -20,8 +20,7 @@ pub(super) fn read(given: &Given) -> Result<Option<SharedAddress>, ConfigError> 
 
 fn parse(mode: &str, domain: &str) -> Result<Option<SharedAddress>, String> {
     match (mode, domain) {
-        // In YAML, `off` without quotes means false.
-        ("off" | "false", "") => Ok(None),
+        ("off", "") => Ok(None),
         ("path", "") => Ok(Some(SharedAddress::Path)),
         ("subdomain", _) => match Url::parse(&format!("https://{domain}")) {
             Ok(url) if url.host.ends_with(char::is_alphabetic) && !url.host.contains(':') => {
@@ -31,7 +30,7 @@ fn parse(mode: &str, domain: &str) -> Result<Option<SharedAddress>, String> {
                 "--shared-domain={domain}: the mode subdomain needs a domain and a port, such as kv.example:2379"
             )),
         },
-        ("off" | "false" | "path", _) => {
+        ("off" | "path", _) => {
             Err("--shared-domain needs --high-availability-mode=subdomain".to_owned())
         }
         _ => Err(format!("--high-availability-mode={mode}: it is off, path or subdomain")),
