@@ -78,6 +78,8 @@ fn any_moment_comes_back() -> anyhow::Result<()> {
     for number in 0..3 {
         let revision = caller.put("key", format!("value {number}"))?;
         let endpoint = cluster.endpoints().remove(0);
+        // Another member may have answered the put. After a linearizable read, this one has it, too.
+        caller.all(&endpoint, "key")?;
         let hash = caller.run(|client| async move { client.hash_kv(&endpoint, revision).await })?;
         let value = Some(format!("value {number}"));
         moments.push(Restored { revision, hash: hash.hash, value, leases: 1 });

@@ -24,6 +24,7 @@ fn kvctl(endpoint: &str, words: &[&str]) -> anyhow::Result<Value> {
 /// Checks that a member has the whole history of the archive.
 fn check_history(endpoint: &str) -> anyhow::Result<()> {
     let caller = Caller::new(&[endpoint.to_owned()])?;
+    caller.get("whether it has applied all")?;
     let (revision, hash) = HISTORY;
     let to = endpoint.to_owned();
     let reply = caller.run(|client| async move { client.hash_kv(&to, revision).await })?;
