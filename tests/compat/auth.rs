@@ -237,6 +237,8 @@ fn rights_outlive_restarts_and_reach_new_members() -> anyhow::Result<()> {
     while !kvctl(&cluster.endpoints()[..3], &format!("--user root:r member promote {id}"))?.0 {
         ensure!(begin.elapsed() < PATIENCE, "it is never promoted");
     }
+    // It refuses such reads until it has applied its promotion.
+    crate::flags::wait(|| Ok(kvctl(&[place.client_url()], "--user root:r get a")?.0))?;
     ensure_guarded(&place.client_url())
 }
 
@@ -321,6 +323,8 @@ fn tokens_end_with_the_password_and_with_disuse() -> anyhow::Result<()> {
     let token = log_in()?;
     let (changed, text) = kvctl(&endpoints, "--user root:r user delete alice")?;
     ensure!(changed, "{text}");
+    let (has_applied, text) = kvctl(&endpoints[..1], "--user root:r get a")?;
+    ensure!(has_applied, "{text}");
     ensure!(get(0, &token)?.contains("invalid auth token"));
     Ok(())
 }

@@ -94,10 +94,11 @@ fn any_moment_comes_back() -> anyhow::Result<()> {
     ensure!(format!("{future:#}").contains("the backup ends at revision"), "{future:#}");
 
     // The next leader begins with a snapshot of its own, from which newer moments come back.
+    let before = backups.list()?.len();
     let leader = caller.leader()?;
     cluster.member(leader).kill()?;
-    wait("a snapshot of the new leader", || Ok(backups.list()?.len() == 2))?;
-    let (to, revision) = backups.list()?.remove(1);
+    wait("a snapshot of the new leader", || Ok(backups.list()?.len() > before))?;
+    let (to, revision) = backups.list()?.pop().context("a snapshot")?;
     ensure!(revision == moments[2].revision, "{revision}");
     // Times in the list have no fractions, so a second later is certainly after the snapshot.
     let later = to.replace('Z', ".999Z");

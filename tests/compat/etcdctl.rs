@@ -249,7 +249,7 @@ struct Session<'a> {
 impl<'a> Session<'a> {
     fn start(tool: &'a Path, program: &Program, encrypted: bool) -> anyhow::Result<Self> {
         let (cluster, pki, folder) = if encrypted {
-            let Encrypted { cluster, pki, folder } = Encrypted::start(program, 3, &[])?;
+            let Encrypted { cluster, pki, folder, .. } = Encrypted::start(program, 3, &[])?;
             (cluster, Some(pki), Some(folder))
         } else {
             (Cluster::start(program, 3, &[])?, None, None)

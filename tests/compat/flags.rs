@@ -242,6 +242,10 @@ fn a_gateway_forwards_to_who_lives() -> anyhow::Result<()> {
     let url = format!("http://127.0.0.1:{port}");
     wait(|| Ok(http::ask(&url, "GET", "/health", "")?.status == 200))?;
     cluster.member(1).kill()?;
+    // It may have been the leader.
+    for at in [0, 2] {
+        wait(|| Ok(put(&cluster.endpoints()[at]).is_ok()))?;
+    }
     for _ in 0..6 {
         put(&url)?;
     }

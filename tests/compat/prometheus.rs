@@ -147,6 +147,8 @@ impl Prometheus {
             if Instant::now() > deadline {
                 bail!("{expression} is {value:?}");
             }
+            // Without a pause, these questions would slow the members until an alert fires.
+            std::thread::park_timeout(Duration::from_millis(100));
         }
     }
 }

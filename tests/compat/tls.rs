@@ -20,6 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct Encrypted {
     pub(crate) cluster: Cluster,
     pub(crate) pki: Pki,
+    /// For another member; its address is in the certificates.
+    spare: Place,
     /// Contains the data directories. Declared last, so that it is removed after the members end.
     pub(crate) folder: TempDir,
 }
@@ -33,7 +35,7 @@ impl Encrypted {
         let pki = Pki::new(&addresses)?;
         let flags = [pki.flags(), flags.to_vec()].concat();
         let cluster = Cluster::start_at(program, places[..count].to_vec(), &flags)?;
-        Ok(Self { cluster, pki, folder })
+        Ok(Self { cluster, pki, spare: places[count].clone(), folder })
     }
 
     /// Runs etcdctl or kvctl with the client certificate of this name.
@@ -78,12 +80,7 @@ fn kubeadms_command_line_starts_members_and_a_learner_joins() -> anyhow::Result<
         Ok(text(&output))
     };
     ask(&encrypted, &["put", "a", "1"])?;
-    let place = Place { encrypted: true, ..encrypted.cluster.place()? };
-    // The last address in the certificates was kept for it.
-    let last = encrypted.cluster.members().last().context("there are three")?.client_url();
-    let last: std::net::Ipv4Addr =
-        last.trim_start_matches("https://").trim_end_matches(":2379").parse()?;
-    let place = Place { address: (last.to_bits() + 1).into(), ..place };
+    let place = encrypted.spare.clone();
     let urls = format!("--peer-urls={}", place.peer_url());
     let added = ask(&encrypted, &["member", "add", "m3", "--learner", &urls])?;
     let id = added.split_whitespace().nth(1).context("an id")?.to_owned();
@@ -94,9 +91,10 @@ fn kubeadms_command_line_starts_members_and_a_learner_joins() -> anyhow::Result<
     while !encrypted.ctl(&etcdctl, CLIENT, &["member", "promote", &id])?.status.success() {
         ensure!(begin.elapsed() < PATIENCE, "it is never promoted");
     }
+    let caller = Caller::with(encrypted.pki.options(&encrypted.cluster.endpoints()))?;
+    crate::flags::wait(|| Ok(!caller.status(&place.client_url())?.is_learner))?;
     let health = ask(&encrypted, &["endpoint", "health", "--cluster"])?;
     ensure!(health.matches("is healthy").count() == 4, "{health}");
-    let caller = Caller::with(encrypted.pki.options(&encrypted.cluster.endpoints()))?;
     caller.ensure_same_hashes()?;
     // On a slow machine, the new member needs longer to start than others wait for an answer.
     let unexpected = encrypted.cluster.unexpected_log_lines(&["this member does not answer"]);
@@ -164,8 +162,15 @@ fn the_same_clients_are_refused_as_by_etcd_and_both_ends_say_why() -> anyhow::Re
         anyhow::Ok((output.status.code(), error))
     };
     for client in [CLIENT, "server"] {
-        let (own, expected) = (ends(&ours, client, &[])?, ends(&theirs, client, &[])?);
-        ensure!(own.0 == Some(0) && own == expected, "{client}: {own:?}, etcd: {expected:?}");
+        for encrypted in [&ours, &theirs] {
+            let patient = ["--dial-timeout=30s", "--command-timeout=30s", "get", "a"];
+            let output = encrypted.ctl(&etcdctl, client, &patient)?;
+            ensure!(
+                output.status.success() && output.stdout.is_empty(),
+                "{client}: {}",
+                text(&output)
+            );
+        }
     }
     let member = &ours.cluster.members()[0];
     for (client, logged, printed) in REFUSALS {

@@ -43,13 +43,14 @@ fn forged(count: usize) -> anyhow::Result<(Cluster, usize)> {
     caller.put("k", "before")?;
     let leader = caller.leader()?;
     let victim = (leader + 1) % count;
+    caller.all(&cluster.endpoints()[victim], "k")?;
     // Leaves a checkpoint, after which its log continues with this put.
     cluster.member(victim).terminate()?;
     cluster.member(victim).restart()?;
     // A write that needs the victim is in the victim's log when it is acknowledged; the others could do without.
     let bystanders: Vec<usize> = (0..count).filter(|at| ![leader, victim].contains(at)).collect();
     bystanders.iter().try_for_each(|at| cluster.members()[*at].pause())?;
-    caller.put("k", "right")?;
+    Caller::new(&cluster.endpoints()[leader..=leader])?.put("k", "right")?;
     bystanders.iter().try_for_each(|at| cluster.members()[*at].resume())?;
     let reply = caller.raw_get(&cluster.endpoints()[victim], "k", false)?;
     ensure!(reply.kvs[0].value == "right", "the victim did not follow: {reply:?}");
