@@ -1,4 +1,4 @@
-//! Users whose name stands in a certificate: in that of the connection, or in one that a trusted proxy has checked.
+//! Finds the user that a client's certificate names. A trusted proxy may check the certificate and pass the name on.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

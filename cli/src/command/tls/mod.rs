@@ -43,7 +43,7 @@ enum Action {
 /// Arguments of commands that make certificates.
 #[derive(Args)]
 struct Issue {
-    /// Directory to write to; keep `ca/ca.key` there secret
+    /// Directory to write to; keep the keys in its folder `ca` secret
     #[arg(long, value_name = "DIR", default_value = ".")]
     output: PathBuf,
     /// How many days certificates are valid; an authority is valid ten times as long

@@ -29,7 +29,7 @@ pub(crate) struct Seen {
     pub(crate) name: String,
     pub(crate) is_learner: bool,
     pub(crate) endpoint: String,
-    /// The member's host, by its peer URL, because its endpoint may be that of a balancer.
+    /// The host in the member's peer URL. The endpoint may lead to a balancer instead.
     pub(crate) host: String,
     /// The error is the reason why it did not answer.
     pub(crate) answer: Result<Answer, String>,

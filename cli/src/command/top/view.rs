@@ -33,7 +33,7 @@ pub(crate) struct Row {
     pub(crate) id: u64,
     pub(crate) name: String,
     pub(crate) endpoint: String,
-    /// The member's host, by its peer URL, because its endpoint may be that of a balancer.
+    /// The host in the member's peer URL. The endpoint may lead to a balancer instead.
     pub(crate) host: String,
     pub(crate) is_learner: bool,
     /// The error is the reason why the member does not answer.
