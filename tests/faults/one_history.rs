@@ -12,6 +12,8 @@ use anyhow::{Context as _, bail, ensure};
 use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 
+use crate::start::three_in_memory;
+
 const FORCE: &str = "--force-new-cluster";
 
 /// Writes through one endpoint until told to stop, and ignores errors.
@@ -203,7 +205,9 @@ fn an_old_copy_catches_up() -> anyhow::Result<()> {
 /// told of these writes, and elects no leader that lacks them, even after a restart.
 #[test]
 fn an_old_copy_elects_nobody_who_lacks_what_it_acknowledged() -> anyhow::Result<()> {
-    let (mut cluster, caller) = three()?;
+    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    caller.put("k", "before")?;
     let [leader, follower, away] = parts(&caller)?;
     let image = Image::take(&mut cluster, follower)?;
     cluster.member(away).kill()?;
@@ -234,7 +238,9 @@ fn an_old_copy_elects_nobody_who_lacks_what_it_acknowledged() -> anyhow::Result<
 /// reports that at once, and keeps them.
 #[test]
 fn a_longer_history_is_noticed_at_once() -> anyhow::Result<()> {
-    let (mut cluster, caller) = three()?;
+    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    caller.put("k", "before")?;
     let [leader, follower, away] = parts(&caller)?;
     let image = Image::take(&mut cluster, follower)?;
     cluster.member(away).kill()?;

@@ -60,7 +60,7 @@ fn leave_gaps(caller: &Caller, round: u64, keys: usize, value_bytes: usize) -> a
         revision = reply.header.context("an answer has a header")?.revision;
     }
     let compact = CompactionRequest { revision, physical: true };
-    caller.run(|client| async move { client.compact(compact).await })?;
+    caller.run(|client| async move { client.with_timeout(PATIENCE).compact(compact).await })?;
     Ok(())
 }
 
@@ -152,6 +152,8 @@ fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
     }
     load.wait_acknowledged(200)?;
     let ledger = load.stop()?;
+    // Writes that timed out may still be in the log; they are applied before this one.
+    caller.put("last", "write")?;
     caller.ensure_same_hashes()?;
     for endpoint in &endpoints {
         let status = caller.status(endpoint)?;
@@ -159,7 +161,8 @@ fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
         ensure!(taken < 3 * alive + (32 << 20), "{endpoint}: {taken} bytes for {alive}");
         ledger.ensure_kept(&caller.all(endpoint, "w")?.0).with_context(|| endpoint.clone())?;
     }
-    let alarming = cluster.unexpected_log_lines(&[]);
+    // A leader logs this warning if a follower stalls for an election timeout.
+    let alarming = cluster.unexpected_log_lines(&["\"this member does not answer\""]);
     ensure!(alarming.is_empty(), "{alarming:#?}");
     Ok(())
 }

@@ -13,6 +13,8 @@ use kvd_tests::tools;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use crate::start::three_in_memory;
+
 const CLIENT: &str = "00000000c0ffee01";
 
 /// A client's session, and the members.
@@ -87,7 +89,7 @@ fn run(test: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
 /// Every kind of request that may have an id, repeated at each member, gets the first answer again.
 #[test]
 fn a_repetition_at_any_member_is_answered_as_the_first() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let (_folder, cluster) = three_in_memory(&[])?;
     run(async {
         let session = Session::open(&cluster.endpoints()).await?;
         let first = session.put(0, &session.id(1, 0), "k").await?;
@@ -141,6 +143,8 @@ fn a_repetition_at_any_member_is_answered_as_the_first() -> anyhow::Result<()> {
         session.lease(0).lease_revoke(with_id(&session.id(6, 5), revoke)).await?;
         let again = session.lease(1).lease_revoke(with_id(&session.id(6, 5), revoke)).await?;
         ensure!(is_repeated(&again), "{again:?}");
+        // A member lists the leases that it has applied, so a linearizable read comes first.
+        session.version(2, "k").await?;
         let leases = session.lease(2).lease_leases(pb::LeaseLeasesRequest {}).await?;
         ensure!(leases.get_ref().leases.is_empty(), "one lease was granted: {leases:?}");
         Ok(())
@@ -150,7 +154,7 @@ fn a_repetition_at_any_member_is_answered_as_the_first() -> anyhow::Result<()> {
 /// Later leaders know the answers too, even after all members were killed.
 #[test]
 fn answers_outlive_leaders_and_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let (_folder, mut cluster) = three_in_memory(&[])?;
     let endpoints = cluster.endpoints();
     let (mut first, mut id) = (0, String::new());
     run(async {

@@ -4,8 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use kvd_proto::etcdserverpb::MoveLeaderRequest;
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_tests::cluster::process::Cluster;
 use kvd_tests::fault::caller::Caller;
+use tempfile::TempDir;
+
+use crate::start::three_in_memory;
 
 /// Milliseconds that members wait for a silent leader.
 const ELECTION_MS: u64 = 10_000;
@@ -13,15 +16,15 @@ const ELECTION_MS: u64 = 10_000;
 /// Less than this means that members did not wait for the timeout.
 const SOON: Duration = Duration::from_millis(ELECTION_MS / 2);
 
-fn patient_cluster() -> Result<Cluster> {
+fn patient_cluster() -> Result<(TempDir, Cluster)> {
     let flags =
         ["--heartbeat-interval=400".to_owned(), format!("--election-timeout={ELECTION_MS}")];
-    Cluster::start(&Program::kvd()?, 3, &flags)
+    three_in_memory(&flags)
 }
 
 #[test]
 fn a_killed_leader_is_followed_long_before_an_election_timeout() -> Result<()> {
-    let mut cluster = patient_cluster()?;
+    let (_folder, mut cluster) = patient_cluster()?;
     let caller = Caller::new(&cluster.endpoints())?;
     for round in 0..6 {
         caller.put("k", format!("before {round}"))?;
@@ -39,7 +42,7 @@ fn a_killed_leader_is_followed_long_before_an_election_timeout() -> Result<()> {
 
 #[test]
 fn a_leader_that_hangs_is_waited_for() -> Result<()> {
-    let cluster = patient_cluster()?;
+    let (_folder, cluster) = patient_cluster()?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.put("k", "before")?;
     let leader = caller.leader()?;
@@ -58,7 +61,7 @@ fn a_leader_that_hangs_is_waited_for() -> Result<()> {
 /// A member that stands still for a while looks to its leader like one with a slow disk.
 #[test]
 fn leadership_moves_to_a_slow_member_while_writes_go_on() -> Result<()> {
-    let cluster = patient_cluster()?;
+    let (_folder, cluster) = patient_cluster()?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.put("k", "before")?;
     let leader = caller.leader()?;
@@ -90,7 +93,7 @@ fn leadership_moves_to_a_slow_member_while_writes_go_on() -> Result<()> {
 #[test]
 fn a_member_that_avoids_leadership_gives_it_away() -> Result<()> {
     const SMALL: usize = 2;
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let (_folder, mut cluster) = three_in_memory(&[])?;
     let caller = Caller::new(&cluster.endpoints())?;
     cluster.member(SMALL).kill()?;
     cluster.member(SMALL).arguments_mut().push("--avoid-leadership".to_owned());
@@ -105,12 +108,18 @@ fn a_member_that_avoids_leadership_gives_it_away() -> Result<()> {
         }
     };
     // Chance would decide whether an election ever makes the small member the leader.
-    let (leader, small) = (server_that_leads()?, cluster.members()[SMALL].client_url());
-    let leading = cluster.members()[leader].client_url();
+    let small = cluster.members()[SMALL].client_url();
     let target_id = caller.status(small)?.header.context("no header")?.member_id;
-    caller.run(async |client| {
-        client.at(leading)?.move_leader(MoveLeaderRequest { target_id }).await
-    })?;
+    let begun = Instant::now();
+    loop {
+        let leading = cluster.members()[server_that_leads()?].client_url();
+        let moved = caller.run(async |client| {
+            client.at(leading)?.move_leader(MoveLeaderRequest { target_id }).await
+        });
+        // The leader refuses until the restarted member has answered it.
+        let Err(error) = moved else { break };
+        ensure!(begun.elapsed() < Duration::from_secs(20), "leadership did not move: {error}");
+    }
     for round in 0..4 {
         let leader = server_that_leads()?;
         cluster.member(leader).kill()?;

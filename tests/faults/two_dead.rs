@@ -41,8 +41,9 @@ fn a_member_alone_serves_serializable_reads() -> anyhow::Result<()> {
     cluster.member(2).spawn()?;
     caller.put("k", "after")?;
     for endpoint in cluster.endpoints() {
-        let reply = caller.raw_get(&endpoint, "k", false)?;
-        ensure!(reply.kvs[0].value == "after", "{endpoint} answers {reply:?}");
+        // The write needed only two members, so the third may still be starting.
+        let kv = Caller::new(std::slice::from_ref(&endpoint))?.get("k")?;
+        ensure!(kv.as_ref().is_some_and(|kv| kv.value == "after"), "{endpoint} answers {kv:?}");
     }
     Ok(())
 }

@@ -308,7 +308,7 @@ fn watches_outlive_the_snapshot_of_their_member() -> anyhow::Result<()> {
             Seen::Compacted(mark) => ensure!(compacts && mark == last, "compacted at {mark}"),
         }
         if compacts {
-            caller.raw_get(&endpoints[follower], "k", false)?;
+            Caller::new(&endpoints[follower..=follower])?.get("k")?;
             let told = runtime.block_on(async {
                 let mut late = Stream::open(&connect(&endpoints[follower]).await?, false).await?;
                 late.create("k", first).await?;
