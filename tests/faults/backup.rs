@@ -14,6 +14,8 @@ use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::refusal::{Refusal, picture};
 use kvd_tests::tools;
 
+use crate::members::steady;
+
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -90,7 +92,7 @@ fn restore_all(file: &Path, places: Vec<Place>) -> anyhow::Result<Cluster> {
 fn a_whole_cluster_comes_back_from_one_file() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("snapshot");
-    let mut old = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let mut old = Cluster::start(&Program::kvd()?, 3, &steady())?;
     let caller = Caller::new(&old.endpoints())?;
     for number in 0..500 {
         caller.put(&format!("k{number:03}"), format!("{number}"))?;
@@ -132,7 +134,9 @@ fn a_whole_cluster_comes_back_from_one_file() -> anyhow::Result<()> {
     new.members()[0].wait_ready()?;
     ensure!(caller.get("k000")?.context("a key")?.value == "goes on", "lost by a restart");
     caller.ensure_same_hashes()?;
-    ensure!(new.unexpected_log_lines(&[]).is_empty(), "{:?}", new.unexpected_log_lines(&[]));
+    // Two members may elect a leader long before the third one has started.
+    let alarming = new.unexpected_log_lines(&["\"this member does not answer\""]);
+    ensure!(alarming.is_empty(), "{alarming:?}");
     Ok(())
 }
 

@@ -14,6 +14,8 @@ use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::pki::Pki;
 use kvd_tests::tools;
 
+use crate::members::steady;
+
 /// How long the watcher may take to get the next event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -35,7 +37,7 @@ fn tls(folder: &Path, action: &[&str]) -> Result<()> {
 /// The flags of a member; it reads the files where `kvctl tls` writes them.
 fn flags(folder: &Path, name: &str) -> Vec<String> {
     let file = |name_of_file: &str| folder.join(name).join("pki/etcd").join(name_of_file);
-    let mut flags = Vec::new();
+    let mut flags = steady();
     for (kind, pair) in [("", "server"), ("peer-", "peer")] {
         flags.push(format!("--{kind}cert-file={}", file(&format!("{pair}.crt")).display()));
         flags.push(format!("--{kind}key-file={}", file(&format!("{pair}.key")).display()));
@@ -167,7 +169,7 @@ fn a_running_cluster_is_encrypted_and_decrypted_without_a_stop() -> Result<()> {
     let places: Vec<Place> = (0..3).map(|_| Place::new(folder.path().to_owned())).collect();
     let pki = Pki::new(&places.iter().map(|place| place.address).collect::<Vec<_>>())?;
     let addresses: Vec<String> = places.iter().map(|place| place.address.to_string()).collect();
-    let mut cluster = Cluster::start_at(&Program::kvd()?, places, &[])?;
+    let mut cluster = Cluster::start_at(&Program::kvd()?, places, &steady())?;
     let all = |ports: Ports| addresses.iter().map(move |one| ports.urls(one, 2379, 2479));
     let endpoints: Vec<String> = all(Ports::Plain).chain(all(Ports::Encrypted)).collect();
     let caller = Caller::with(pki.options(&endpoints))?;

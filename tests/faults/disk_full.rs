@@ -13,6 +13,8 @@ use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::fault::refusal::Refusal;
 use tonic::{Code, Status};
 
+use crate::members::steady;
+
 /// Space for the preallocated log and the reserve, and little more.
 const DISK_BYTES: u64 = 700 << 20;
 /// How long a member may take to notice that its disk is full, or no longer full.
@@ -66,7 +68,7 @@ fn one_full_member_of_three() -> anyhow::Result<()> {
         let disks = [0; 3].map(|_| LoopDisk::new(Kind::Ext4, DISK_BYTES));
         let disks = disks.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
         let folders: Vec<PathBuf> = disks.iter().map(|disk| disk.path().to_owned()).collect();
-        let cluster = Cluster::start_in(&Program::kvd()?, &folders, &[])?;
+        let cluster = Cluster::start_in(&Program::kvd()?, &folders, &steady())?;
         let endpoints = cluster.endpoints();
         let caller = Caller::new(&endpoints)?;
         let shape =
@@ -170,7 +172,7 @@ fn until_refused(caller: &Caller, endpoint: &str) -> anyhow::Result<Status> {
     while Instant::now() < deadline {
         let refusal = caller.raw_put(endpoint, "grows", vec![b'g'; 1000]).err();
         // A write that the member took before its next check may wait for room in the log, and time out.
-        if let Some(status) = refusal.filter(|it| it.message() != "etcdserver: request timed out") {
+        if let Some(status) = refusal.filter(|it| !it.message().contains("request timed out")) {
             return Ok(status);
         }
     }

@@ -19,6 +19,7 @@ use kvd_storage::datadir::DataDir;
 use kvd_storage::fs::RealDisk;
 use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::http;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
@@ -26,6 +27,7 @@ use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
 use crate::away::metric;
+use crate::members::steady;
 
 /// Logged by the member itself.
 const FOUND: &str = "the state of this member differs from the majority's";
@@ -33,13 +35,24 @@ const FOUND: &str = "the state of this member differs from the majority's";
 /// Logged by the others.
 const NAMED: &str = "the state of another member differs from the majority's";
 
-/// Members compare their states at every 1,024th entry.
+/// Members compare their states of every 1,024th entry, so these writes include such an entry.
+const WRITES_COMPARED: usize = 1_100;
+
+/// Longer than anything here takes on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Attempts to write, after which a test fails.
 const WRITES_MAX: usize = 4 * 1024;
 
 /// A cluster in which one former follower has a wrong value under `k`, or will have when it is started.
 fn forged(count: usize) -> anyhow::Result<(Cluster, usize)> {
-    let mut cluster = Cluster::start(&Program::kvd()?, count, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, count, &steady())?;
     let caller = Caller::new(&cluster.endpoints())?;
+    // The leader writes the cluster version in the background; that entry must not take the forged put's index.
+    let deadline = Instant::now() + PATIENCE;
+    while http::ask(&cluster.endpoints()[0], "GET", "/version", "")?.body.contains("not_decided") {
+        ensure!(Instant::now() < deadline, "the cluster has no version");
+    }
     caller.put("k", "before")?;
     let leader = caller.leader()?;
     let victim = (leader + 1) % count;
@@ -131,7 +144,8 @@ fn who_is_told_to_stop_does_not_start_itself_again() -> anyhow::Result<()> {
     let says = |cluster: &Cluster, text: &str| {
         cluster.members()[victim].log().iter().any(|line| line.contains(text))
     };
-    write_until(&caller, |_written| says(&cluster, FOUND))?;
+    write_until(&caller, |written| written > WRITES_COMPARED || says(&cluster, FOUND))?;
+    cluster.members()[victim].wait_log(FOUND)?;
     cluster.members()[victim].wait_log("stopping: leadership is handed over")?;
     let ended = cluster.member(victim).terminate()?;
     ensure!(ended.success(), "{ended}");
@@ -155,7 +169,8 @@ fn a_wrong_state_is_found_and_replaced_without_help() -> anyhow::Result<()> {
         cluster.members()[member].log().iter().any(|line| line.contains(text))
     };
     let pid = cluster.members()[victim].pid();
-    write_until(&caller, |_written| says(victim, FOUND))?;
+    write_until(&caller, |written| written > WRITES_COMPARED || says(victim, FOUND))?;
+    cluster.members()[victim].wait_log(FOUND)?;
     for member in (0..endpoints.len()).filter(|member| *member != victim) {
         cluster.members()[member].wait_log(NAMED)?;
         let named = cluster.members()[member].log();
@@ -174,7 +189,7 @@ fn a_wrong_state_is_found_and_replaced_without_help() -> anyhow::Result<()> {
     let reply = alone.raw_get(&endpoints[victim], "k", true)?;
     ensure!(reply.kvs[0].value == "right", "the wrong value is still there: {reply:?}");
     // Beyond the next comparison of states.
-    write_until(&caller, |written| written > 1_100)?;
+    write_until(&caller, |written| written > WRITES_COMPARED)?;
     Caller::new(&endpoints)?.ensure_same_hashes()?;
     let deadline = Instant::now() + Duration::from_secs(30);
     for endpoint in &endpoints {
@@ -193,7 +208,8 @@ fn one_against_one_stops_writes_until_somebody_decides() -> anyhow::Result<()> {
     let caller = Caller::new(&cluster.endpoints())?;
     let right = cluster.endpoints()[1 - victim].clone();
     let mut refused = None;
-    for number in 0..WRITES_MAX {
+    let deadline = Instant::now() + PATIENCE;
+    for number in (0_u64..).take_while(|_| Instant::now() < deadline) {
         let put = caller.raw_put(&right, &format!("other/{}", number % 100), b"v".to_vec());
         // On a busy machine, the cluster may lose its leader for a moment.
         if let Err(status) = put
@@ -208,6 +224,10 @@ fn one_against_one_stops_writes_until_somebody_decides() -> anyhow::Result<()> {
     ensure!(refused.message() == "etcdserver: corrupt cluster", "{refused:?}");
     let leader = caller.leader()?;
     cluster.members()[leader].wait_log("no majority says which one is right")?;
+    // After the repair, the leader may clear the alarm by itself at any time.
+    let caller = Caller::new(std::slice::from_ref(&right))?;
+    let alarms = caller.run(|client| async move { client.alarm_list().await })?.alarms;
+    ensure!(alarms.len() == 1 && alarms[0].member_id == 0, "{alarms:?}");
 
     cluster.member(victim).kill()?;
     let member = cluster.members()[victim].data_dir().join("member");
@@ -217,8 +237,6 @@ fn one_against_one_stops_writes_until_somebody_decides() -> anyhow::Result<()> {
     let reply = caller.raw_get(&cluster.endpoints()[victim], "k", false)?;
     ensure!(reply.kvs[0].value == "right", "not healed: {reply:?}");
     caller.ensure_same_hashes()?;
-    let alarms = caller.run(|client| async move { client.alarm_list().await })?.alarms;
-    ensure!(alarms.len() == 1 && alarms[0].member_id == 0, "{alarms:?}");
     let (member_id, alarm) = (0, AlarmType::Corrupt.into());
     let disarm = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
     caller.run(

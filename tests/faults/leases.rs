@@ -20,6 +20,8 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
+use crate::members::steady;
+
 /// How late a lease may end: one election, and the delay of a busy machine.
 const LATE: Duration = Duration::from_secs(1 + 3);
 /// Time limit for everything else.
@@ -151,12 +153,12 @@ fn what_is_left_of_a_lease_survives_its_leader() -> anyhow::Result<()> {
 /// ends.
 #[test]
 fn every_member_keeps_a_lease_alive() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let cluster = Cluster::start(&Program::kvd()?, 3, &steady())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     for (at_member, endpoint) in endpoints.iter().enumerate() {
         let id = 100 + i64::try_from(at_member)?;
-        grant(&caller, endpoint, id, 2)?;
+        grant(&caller, endpoint, id, 8)?;
         put(&caller, &format!("k{at_member}"), id)?;
     }
     let clients: Vec<_> =
@@ -165,9 +167,9 @@ fn every_member_keeps_a_lease_alive() -> anyhow::Result<()> {
         let alive = (100..).zip(clients).map(|(id, leases)| async move {
             let mut alive = KeepAlive::open(leases, true).await?;
             let begun = Instant::now();
-            // Three times its time to live.
-            while begun.elapsed() < Duration::from_secs(6) {
-                for (asked, seconds) in [(id, 2), (9999, 0), (id, 2)] {
+            // Twice its time to live.
+            while begun.elapsed() < Duration::from_secs(16) {
+                for (asked, seconds) in [(id, 8), (9999, 0), (id, 8)] {
                     let answer = alive.renew(asked).await?;
                     ensure!((answer.id, answer.ttl) == (asked, seconds), "{answer:?}");
                     let revision = answer.header.map_or(0, |header| header.revision);
@@ -175,17 +177,18 @@ fn every_member_keeps_a_lease_alive() -> anyhow::Result<()> {
                 }
                 tokio::time::sleep(Duration::from_millis(400)).await;
             }
+            let asked = Instant::now();
             alive.renew(id).await?;
-            anyhow::Ok(Instant::now())
+            anyhow::Ok((asked, Instant::now()))
         });
         join_all(alive).await.into_iter().collect::<Result<Vec<_>, _>>()
     })?;
-    for (at_member, last) in last.into_iter().enumerate() {
+    for (at_member, (asked, last)) in last.into_iter().enumerate() {
         let after = wait_gone(&caller, &format!("k{at_member}"), last)?;
         eprintln!("kept alive at member {at_member}: gone {after:?} after the last renewal");
-        // The renewal took effect before its answer arrived.
-        ensure!(after >= Duration::from_millis(1_700), "early: {after:?}");
-        ensure!(after <= Duration::from_secs(2) + LATE, "late: {after:?}");
+        // The renewal took effect between its request and its answer.
+        ensure!(asked.elapsed() >= Duration::from_millis(7_900), "early: {after:?}");
+        ensure!(after <= Duration::from_secs(8) + LATE, "late: {after:?}");
     }
     // A busy machine may elect twice, which logs a warning; nothing here may log an error.
     let alarming = cluster.unexpected_log_lines(&["\"warn\""]);
@@ -196,10 +199,10 @@ fn every_member_keeps_a_lease_alive() -> anyhow::Result<()> {
 /// All keys of a lease are deleted in one revision.
 #[test]
 fn a_thousand_keys_go_in_one_revision() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let cluster = Cluster::start(&Program::kvd()?, 3, &steady())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
-    let (id, _) = grant(&caller, &endpoints[0], -7, 4)?;
+    let (id, _) = grant(&caller, &endpoints[0], -7, 8)?;
     let key = |number| PutRequest {
         key: format!("k{number:04}").into(),
         lease: id,
@@ -266,6 +269,8 @@ fn a_restart_does_not_start_a_lease_anew() -> anyhow::Result<()> {
     let caller = Caller::new(&endpoints)?;
     grant(&caller, &endpoints[0], 5, 30)?;
     wait_left(&caller, &endpoints[0], 5, 17)?;
+    // Once this write is durable, the earlier note of the remaining time is durable too.
+    caller.put("k", "v")?;
     cluster.member(0).kill()?;
     cluster.member(0).restart()?;
     let left = wait_left(&caller, &endpoints[0], 5, 30)?;
@@ -392,7 +397,7 @@ fn time_without_a_leader_does_not_count() -> anyhow::Result<()> {
     let resumed = Instant::now();
     // It takes a moment until the leader notices that it leads again.
     while wait_left(&caller, &endpoint, 7, 10)? <= 5 {
-        ensure!(resumed.elapsed() < Duration::from_secs(2), "the time counted");
+        ensure!(resumed.elapsed() < PATIENCE, "the time counted");
     }
     let gone = wait_gone(&caller, "kept", resumed)?;
     ensure!(gone > Duration::from_secs(5), "gone after {gone:?}");

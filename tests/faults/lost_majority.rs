@@ -2,15 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
+use kvd_client::{Error, EtcdError};
 use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::refusal::Refusal;
 
+use crate::away::metric;
 use crate::start::damage_states;
 
 const FORCE: &str = "--force-new-cluster";
+
+/// Flags with which members purge their logs soon.
+const SHORT_LOG: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
 
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -21,17 +26,35 @@ fn survivor(flags: &[&str]) -> anyhow::Result<(Cluster, Caller, i64)> {
     let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
     let mut cluster = Cluster::start(&Program::kvd()?, 3, &flags)?;
     let all = Caller::new(&cluster.endpoints())?;
-    let mut last = 0;
-    for number in 0..50 {
-        last = all.put(&format!("k{number}"), vec![b'v'; 5_000])?;
+    for number in 0..49 {
+        all.put(&format!("k{number}"), vec![b'v'; 5_000])?;
     }
-    // A majority has the last write; this member has it too, but may not know yet that it is committed.
+    if flags == SHORT_LOG {
+        write_until_purged(&all, &cluster.endpoints()[0])?;
+    }
+    // A member applies entries before they are on its own disk. Without the third member, the last write needs the
+    // first member's disk, which may still lack the note that the write is committed.
+    cluster.member(2).kill()?;
     let first = Caller::new(&cluster.endpoints()[..1])?;
-    first.get("k49")?;
-    for at in 0..3 {
+    let last = first.put("k49", vec![b'v'; 5_000])?;
+    for at in 0..2 {
         cluster.member(at).kill()?;
     }
     Ok((cluster, first, last))
+}
+
+/// Writes until a member's log cannot rebuild its state. The second checkpoint starts a purge in the background, and
+/// later checkpoints wait until the log is durable.
+fn write_until_purged(caller: &Caller, endpoint: &str) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    for _ in 0..4 {
+        let before = metric(endpoint, "kvd_checkpoint_index")?;
+        while metric(endpoint, "kvd_checkpoint_index")? == before {
+            ensure!(begun.elapsed() < PATIENCE, "no checkpoint after {before:?}");
+            caller.put("k0", vec![b'v'; 5_000])?;
+        }
+    }
+    Ok(())
 }
 
 fn forced(cluster: &Cluster) -> Vec<String> {
@@ -105,8 +128,7 @@ fn a_majority_that_runs_is_not_left() -> anyhow::Result<()> {
 /// A single member cannot fetch a state from others, whichever members its flags name.
 #[test]
 fn a_broken_state_is_not_gone_on_with() -> anyhow::Result<()> {
-    let (cluster, _caller, _last) =
-        survivor(&["--snapshot-count=10", "--snapshot-catchup-entries=5"])?;
+    let (cluster, _caller, _last) = survivor(&SHORT_LOG)?;
     damage_states(cluster.members()[0].data_dir())?;
     let refusal = Refusal::of(Program::kvd()?.path(), &forced(&cluster), None)?;
     refusal.ensure_says(&["checkpoint", "no peer", "kvctl snapshot restore"])
@@ -115,7 +137,7 @@ fn a_broken_state_is_not_gone_on_with() -> anyhow::Result<()> {
 /// The flags name the founding members. A member whose state is broken fetches another from the current members.
 #[test]
 fn a_broken_state_is_fetched_from_who_came_later() -> anyhow::Result<()> {
-    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=5"].map(str::to_owned);
+    let flags = SHORT_LOG.map(str::to_owned);
     let mut cluster = Cluster::start(&Program::kvd()?, 2, &flags)?;
     let caller = Caller::new(&cluster.endpoints()[..1])?;
     for number in 0..50 {
@@ -130,9 +152,11 @@ fn a_broken_state_is_fetched_from_who_came_later() -> anyhow::Result<()> {
     let gone = || MemberRemoveRequest { id: second.member_id };
     let begun = Instant::now();
     // Refused until the new member votes.
-    while caller.run(|client| async move { client.member_remove(gone()).await }).is_err() {
-        if begun.elapsed() > PATIENCE {
-            bail!("the second member cannot leave");
+    loop {
+        match caller.run(|client| async move { client.member_remove(gone()).await }) {
+            // An earlier attempt of unknown outcome may have removed the member.
+            Ok(_) | Err(Error::Etcd(EtcdError::MemberNotFound)) => break,
+            Err(error) => ensure!(begun.elapsed() < PATIENCE, "m1 cannot leave: {error}"),
         }
     }
     cluster.member(1).wait_end()?;

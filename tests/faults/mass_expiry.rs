@@ -11,6 +11,7 @@ use kvd_tests::fault::number;
 use tonic::Status;
 
 use crate::leases::{PATIENCE, at};
+use crate::members::steady;
 
 /// A client's puts must not wait for the end of other clients' leases; etcd does not promise that. `KVD_LEASES` sets
 /// their number.
@@ -18,7 +19,7 @@ use crate::leases::{PATIENCE, at};
 fn a_mass_expiry_does_not_stall_writes() -> anyhow::Result<()> {
     let count = i64::try_from(number("KVD_LEASES", 4_000))?;
     let ttl = i64::try_from(number("KVD_LEASES_TTL", 12))?;
-    let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let cluster = Cluster::start(&Program::kvd()?, 3, &steady())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     let begun = Instant::now();

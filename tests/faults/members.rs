@@ -16,6 +16,11 @@ use kvd_tests::fault::refusal::Refusal;
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Flags with which a leader keeps its leadership while syncs stall for 3 s. They raise the shortest lease to 8 s.
+pub(crate) fn steady() -> Vec<String> {
+    vec!["--election-timeout=5000".to_owned()]
+}
+
 fn shape(prefix: &str) -> Shape {
     Shape { prefix: prefix.to_owned(), writers: 4, value_bytes: 200 }
 }
@@ -45,7 +50,7 @@ fn id(caller: &Caller, cluster: &Cluster, at: usize) -> anyhow::Result<u64> {
 fn grow(caller: &Caller, cluster: &mut Cluster, others: &[usize]) -> anyhow::Result<usize> {
     let place = cluster.place()?;
     add(caller, &place.peer_url(), false)?;
-    let at = cluster.join(&place, others, &[])?;
+    let at = cluster.join(&place, others, &steady())?;
     cluster.members()[at].wait_ready()?;
     Ok(at)
 }
@@ -78,7 +83,7 @@ fn endpoints(cluster: &Cluster, of: &[usize]) -> Vec<String> {
 /// continue all the time.
 #[test]
 fn every_member_is_replaced_under_load() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 1, &steady())?;
     let first = Caller::new(&cluster.endpoints())?;
     let early = Load::start(&cluster.endpoints(), shape("a"))?;
     early.wait_acknowledged(200)?;
@@ -297,7 +302,7 @@ fn a_learner_serves_little_and_is_promoted() -> anyhow::Result<()> {
 /// reason.
 #[test]
 fn members_move_and_strangers_are_refused() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &steady())?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.put("k", "before")?;
     let follower = (caller.leader()? + 1) % 3;
@@ -329,7 +334,7 @@ fn members_move_and_strangers_are_refused() -> anyhow::Result<()> {
 /// The old address stays in use until the member answers at the new one, which needs a restart.
 #[test]
 fn a_leader_that_is_to_move_is_reached_until_it_does() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &steady())?;
     let caller = Caller::new(&cluster.endpoints())?;
     let leader = caller.leader()?;
     let id = id(&caller, &cluster, leader)?;
