@@ -5,7 +5,16 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use rustix::fs::statvfs;
 use serde_json::Value;
+use tempfile::TempDir;
+
+/// A folder in memory, if 4 GiB are free there. On a shared disk, one sync can outlast a whole window.
+fn in_memory() -> TempDir {
+    let has_room = statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize >= (4 << 30));
+    let folder = if has_room { TempDir::new_in("/dev/shm") } else { TempDir::new() };
+    folder.unwrap()
+}
 
 /// Runs kvbench with short windows and returns its report.
 fn report(folder: &Path, arguments: &[&str]) -> Value {
@@ -45,7 +54,7 @@ fn leftovers(folder: &Path) -> usize {
 
 #[test]
 fn the_floor_is_measured_for_every_number_of_clients_and_leaves_nothing() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     let report = report(folder.path(), &["run", "--clients=1,33", "--seconds=0.2", "--rounds=2"]);
     let rows = report["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 4);
@@ -61,7 +70,7 @@ fn the_floor_is_measured_for_every_number_of_clients_and_leaves_nothing() {
 #[test]
 fn every_workload_succeeds_on_a_real_etcd() {
     let Some(etcd) = etcd() else { return };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     let target = format!("--target=etcd={etcd}");
     let workloads = [
         "put",
@@ -103,7 +112,7 @@ fn every_workload_succeeds_on_a_real_etcd() {
 #[test]
 fn a_real_etcd_comes_back_after_kill() {
     let Some(etcd) = etcd() else { return };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     let target = format!("--target=etcd={etcd}");
     let report = report(folder.path(), &["restart", &target, "--keys=1000", "--rounds=1"]);
     let row = &report["rows"][0];
@@ -117,7 +126,7 @@ fn every_watcher_of_a_real_etcd_gets_every_event_on_streams_of_its_own_or_shared
     let Some(etcd) = etcd() else { return };
     let target = format!("--target=etcd={etcd}");
     for more in [&["--keys=5"][..], &["--streams=3", "--connections=2"]] {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = in_memory();
         let usual =
             ["fan-out", &target, "--members=1", "--watchers=12", "--events=1200", "--seconds=0.5"];
         let report = report(folder.path(), &[&usual[..], more, &["--rounds=1"]].concat());
@@ -140,7 +149,7 @@ fn every_watcher_of_a_real_etcd_gets_every_event_on_streams_of_its_own_or_shared
 #[test]
 fn a_real_etcd_is_measured_with_and_without_idle_watches() {
     let Some(etcd) = etcd() else { return };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     let target = format!("--target=etcd={etcd}");
     let numbers = ["--watches=150", "--streams=1,150", "--clients=2", "--seconds=0.2"];
     let usual = ["idle-watches", &target, "--members=1", "--rounds=1"];
@@ -158,7 +167,7 @@ fn a_real_etcd_is_measured_with_and_without_idle_watches() {
 #[test]
 fn a_watcher_of_a_real_etcd_that_did_not_read_still_gets_everything() {
     let Some(etcd) = etcd() else { return };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     let target = format!("--target=etcd={etcd}");
     // More bytes than a connection's windows hold.
     let load = ["--watchers=3", "--rate=400", "--value-bytes=2000", "--seconds=0.5"];
@@ -177,7 +186,7 @@ fn leases_of_a_real_etcd_end_with_their_keys_and_without() {
     let Some(etcd) = etcd() else { return };
     let target = format!("--target=etcd={etcd}");
     for more in [&["--leases=250"][..], &["--leases=250", "--without-keys"]] {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = in_memory();
         let usual = ["lease-expiry", &target, "--members=1", "--rate=100"];
         // The shortest lease that etcd grants lives for two seconds.
         let times = ["--ttl=5", "--quiet-seconds=0.5", "--gone-seconds-max=30"];
@@ -194,7 +203,7 @@ fn leases_of_a_real_etcd_end_with_their_keys_and_without() {
 #[test]
 fn leases_that_are_granted_too_slowly_are_an_error() {
     let Some(etcd) = etcd() else { return };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     let target = format!("--target=etcd={etcd}");
     let usual = ["lease-expiry", &target, "--members=1", "--leases=10", "--ttl=4"];
     let output = kvbench(folder.path(), &[&usual[..], &["--quiet-seconds=5"]].concat());
@@ -206,7 +215,7 @@ fn leases_that_are_granted_too_slowly_are_an_error() {
 #[test]
 fn the_memory_of_each_member_of_a_real_etcd_is_taken() {
     let Some(etcd) = etcd() else { return };
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     let target = format!("--target=etcd={etcd}");
     let report = report(folder.path(), &["lease-memory", &target, "--leases=400"]);
     let row = &report["rows"][0];
@@ -218,7 +227,7 @@ fn the_memory_of_each_member_of_a_real_etcd_is_taken() {
 
 #[test]
 fn nothing_to_measure_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = in_memory();
     for command in [
         "load",
         "fan-out",

@@ -14,6 +14,7 @@ use kvd_tests::pki::CLIENT;
 use kvd_tests::{http, tools};
 
 use crate::etcdctl::{compare, compare_over};
+use crate::memory;
 use crate::tls::Encrypted;
 
 /// Longer than anything here takes on a busy machine.
@@ -203,7 +204,8 @@ fn ensure_guarded(endpoint: &str) -> anyhow::Result<()> {
 
 #[test]
 fn rights_outlive_restarts_and_reach_new_members() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &["--snapshot-count=20".to_owned()])?;
+    let (_data, mut cluster) =
+        memory::cluster(&Program::kvd()?, 3, &["--snapshot-count=20".to_owned()])?;
     guarded(&cluster)?;
     for endpoint in cluster.endpoints() {
         ensure_guarded(&endpoint)?;
@@ -269,7 +271,7 @@ fn a_restored_cluster_keeps_its_users() -> anyhow::Result<()> {
 
 #[test]
 fn who_loses_a_right_loses_the_watch() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let (_data, cluster) = memory::cluster(&Program::kvd()?, 3, &[])?;
     guarded(&cluster)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let endpoints = cluster.endpoints();
@@ -289,7 +291,8 @@ fn who_loses_a_right_loses_the_watch() -> anyhow::Result<()> {
 /// A token of the gateway's caller, and the answer to a request with it.
 #[test]
 fn tokens_end_with_the_password_and_with_disuse() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &["--auth-token-ttl=4".to_owned()])?;
+    let (_data, cluster) =
+        memory::cluster(&Program::kvd()?, 3, &["--auth-token-ttl=4".to_owned()])?;
     guarded(&cluster)?;
     let endpoints = cluster.endpoints();
     let log_in = || {

@@ -23,6 +23,7 @@ use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::tools;
 
+use crate::memory;
 use crate::tls::Encrypted;
 
 /// How long a service may take for each step.
@@ -148,7 +149,7 @@ fn uses_a_socket(name: &str) -> anyhow::Result<()> {
         tools::skip(name, "run tests/get-clients, or set KVD_CLIENTS");
         return Ok(());
     };
-    let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
+    let (_data, mut cluster) = memory::cluster(&Program::kvd()?, 1, &[])?;
     let folder = tempfile::tempdir()?;
     let socket = format!("unix://{}/clients", folder.path().display());
     let member = cluster.member(0);

@@ -14,6 +14,7 @@ mod flags;
 mod habits;
 mod http;
 mod mask;
+mod memory;
 mod migrate;
 mod moves;
 mod pages;

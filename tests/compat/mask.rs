@@ -91,7 +91,7 @@ fn numbers(line: &str) -> String {
 /// Masks Go's durations.
 fn durations(line: &str) -> String {
     let numbers = numbers(line);
-    ["#.#ms", "#.#µs", "#.#s", "#ms"]
+    ["#.#ms", "#.#µs", "#.#s", "#ms", "#µs"]
         .iter()
         .fold(numbers, |line, duration| line.replace(duration, "<time>"))
 }

@@ -30,6 +30,8 @@ const WRITERS: usize = 4;
 struct Address {
     endpoint: Mutex<String>,
     is_over: AtomicBool,
+    /// Set while no command copies changes, because a switch refuses to begin if over 2,000 revisions are missing.
+    writes_slowly: AtomicBool,
 }
 
 impl Address {
@@ -119,7 +121,8 @@ fn writer(address: &Address, writer: usize) -> anyhow::Result<BTreeMap<String, O
                     return Ok(expected);
                 }
                 // Slow enough that changes can be copied while other tests run.
-                thread::park_timeout(Duration::from_millis(20));
+                let pause = if address.writes_slowly.load(Ordering::Relaxed) { 200 } else { 20 };
+                thread::park_timeout(Duration::from_millis(pause));
             }
             // Only if the migration failed: until then, a write succeeds sooner or later.
             Err(error) if address.is_over() => return Err(error.into()),
@@ -268,7 +271,10 @@ fn ensure_same_leases(old: &Stop, new: &Stop) -> anyhow::Result<()> {
         let [before, after] = [old, new].map(|stop| {
             stop.caller.run(|client| async move { client.lease_time_to_live(id, true).await })
         });
-        let (before, after) = (before?, after?);
+        let (mut before, mut after) = (before?, after?);
+        // etcd gives them in any order.
+        before.keys.sort_unstable();
+        after.keys.sort_unstable();
         ensure!(before.granted_ttl == after.granted_ttl && before.keys == after.keys);
         let longer = after.ttl - before.ttl;
         ensure!((-1..60).contains(&longer), "lease {id} has {longer} s more in the new cluster");
@@ -304,6 +310,7 @@ fn migrate(
 
     // Killed while it copies; the old cluster compacts meanwhile.
     follow.kill()?;
+    address.writes_slowly.store(true, Ordering::Relaxed);
     let compaction = CompactionRequest { revision: revision_compacted, physical: true };
     old.caller.run(|client| async move { client.compact(compaction).await })?;
     let found = migration.run(&["follow", "--dry-run"])?;
@@ -328,6 +335,7 @@ fn migrate(
     switch.kill()?;
     migration.begin(&["follow"])?.kill()?;
     let follow = migration.begin(&["follow"])?;
+    address.writes_slowly.store(false, Ordering::Relaxed);
     let printed = migration.run(&["switch"])?;
     ensure!(printed.contains(new.endpoint.trim_start_matches("http://")), "{printed}");
 
@@ -358,8 +366,11 @@ fn moves(test: &str, release: Option<Release>, stays: bool) -> anyhow::Result<()
     old.fill(&release)?;
     let first = revision(&old)? + 1;
     let compacted = first + 10;
-    let address =
-        Address { endpoint: Mutex::new(old.endpoint.clone()), is_over: AtomicBool::new(false) };
+    let address = Address {
+        endpoint: Mutex::new(old.endpoint.clone()),
+        is_over: AtomicBool::new(false),
+        writes_slowly: AtomicBool::new(false),
+    };
     thread::scope(|scope| {
         let watcher = scope.spawn(|| watcher(&address, first));
         let address = &address;

@@ -29,7 +29,9 @@ impl Release {
 }
 
 pub(super) fn run(tool: &Path, words: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new(tool).args(words).output()?;
+    // etcd syncs its log for each login, for which etcdctl by default waits only 2 s.
+    let timeouts = [("ETCDCTL_DIAL_TIMEOUT", "30s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")];
+    let output = Command::new(tool).args(words).envs(timeouts).output()?;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.status.success(), "{} {words:?}: {said}", tool.display());
     Ok(String::from_utf8(output.stdout)?)

@@ -10,6 +10,8 @@ use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::{http, tools};
 use serde_json::Value;
 
+use crate::memory;
+
 /// Metrics that etcd's own dashboards and alerts use, each as an expression that exceeds zero once the member has done
 /// what it counts.
 const MOVED: &[&str] = &[
@@ -59,7 +61,8 @@ const MOVED: &[&str] = &[
 
 /// Metrics that stay at zero until something fails.
 const QUIET: &[&str] = &[
-    "etcd_network_peer_sent_failures_total",
+    // The first leader may have called a member that had not started yet.
+    "changes(etcd_network_peer_sent_failures_total[10s])",
     "etcd_server_proposals_failed_total",
     "etcd_server_proposals_pending",
     "etcd_server_read_indexes_failed_total",
@@ -190,7 +193,7 @@ fn prometheus_sees_what_happens() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     // Frequent checkpoints, so that the store is synced now and then.
     let flags = ["--metrics=extensive", "--snapshot-count=20"].map(str::to_owned);
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &flags)?;
+    let (_data, mut cluster) = memory::cluster(&Program::kvd()?, 3, &flags)?;
     let Some(prometheus) = Prometheus::start(folder.path(), &cluster)? else { return Ok(()) };
     prometheus.wait("sum(up)", |up| up == Some(3.0))?;
     work(&cluster)?;
@@ -211,8 +214,9 @@ fn prometheus_sees_what_happens() -> anyhow::Result<()> {
         }
     }
 
-    let firing = "count(ALERTS{alertstate=\"firing\"})";
-    ensure!(prometheus.query(firing)?.is_none(), "alerts of a healthy cluster");
+    // With these short ranges, one late heartbeat fires an alert for some seconds.
+    let none_fires = "absent(ALERTS{alertstate=\"firing\"})";
+    prometheus.wait(none_fires, |value| value.is_some()).context("alerts of a healthy cluster")?;
     cluster.member(2).kill()?;
     prometheus
         .wait("ALERTS{alertname=\"KvdMemberDown\",alertstate=\"firing\"}", |it| it.is_some())?;

@@ -28,7 +28,7 @@ pub(crate) struct Encrypted {
 
 impl Encrypted {
     pub(crate) fn start(program: &Program, count: usize, flags: &[String]) -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new().prefix("kvd-test-").tempdir()?;
+        let folder = crate::memory::folder()?;
         let place = |_| Place { encrypted: true, ..Place::new(folder.path().to_owned()) };
         let places: Vec<Place> = (0..=count).map(place).collect();
         let addresses: Vec<_> = places.iter().map(|place| place.address).collect();
@@ -93,11 +93,13 @@ fn kubeadms_command_line_starts_members_and_a_learner_joins() -> anyhow::Result<
     }
     let caller = Caller::with(encrypted.pki.options(&encrypted.cluster.endpoints()))?;
     crate::flags::wait(|| Ok(!caller.status(&place.client_url())?.is_learner))?;
+    // After this, every member lists the new member's address.
+    caller.ensure_same_hashes()?;
     let health = ask(&encrypted, &["endpoint", "health", "--cluster"])?;
     ensure!(health.matches("is healthy").count() == 4, "{health}");
-    caller.ensure_same_hashes()?;
-    // On a slow machine, the new member needs longer to start than others wait for an answer.
-    let unexpected = encrypted.cluster.unexpected_log_lines(&["this member does not answer"]);
+    // On a slow machine, a member needs longer to start than others wait for an answer.
+    let late = ["this member does not answer", "the new cluster waits for a majority"];
+    let unexpected = encrypted.cluster.unexpected_log_lines(&late);
     ensure!(unexpected.is_empty(), "{unexpected:#?}");
     Ok(())
 }
@@ -172,21 +174,25 @@ fn the_same_clients_are_refused_as_by_etcd_and_both_ends_say_why() -> anyhow::Re
             );
         }
     }
+    // On a busy machine, the short timeout may end kvctl before it is refused.
+    let says = |client: &str, arguments: &[&str], expected: &str| {
+        let said = || ours.ctl(&kvctl, client, arguments).map(|output| text(&output));
+        crate::flags::wait(|| Ok(said()?.contains(expected)))
+            .with_context(|| format!("{client}: {:?}", said()))
+    };
     let member = &ours.cluster.members()[0];
     for (client, logged, printed) in REFUSALS {
         let (own, expected) = (ends(&ours, client, &[])?, ends(&theirs, client, &[])?);
         ensure!(own.0 != Some(0) && own == expected, "{client}: {own:?}, etcd: {expected:?}");
         member.wait_log(logged).context(client)?;
-        let said = text(&ours.ctl(&kvctl, client, &quick)?);
-        ensure!(said.contains(printed), "{client}: {said}");
+        says(client, &quick, printed)?;
     }
     let plain = member.client_url().replace("https", "http");
     let plain = format!("--endpoints={plain}");
     let own = ends(&ours, CLIENT, &[&plain])?;
     ensure!(own.0 != Some(0), "without TLS");
     member.wait_log("does not speak TLS")?;
-    let said = text(&ours.ctl(&kvctl, CLIENT, &[&[plain.as_str()], &quick[..]].concat())?);
-    ensure!(said.contains("begin the address with https://"), "{said}");
+    says(CLIENT, &[&[plain.as_str()], &quick[..]].concat(), "begin the address with https://")?;
     let lines = member.log();
     let refused =
         lines.iter().filter(|line| line.contains("rejected connection on client endpoint"));

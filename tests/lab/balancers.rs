@@ -89,6 +89,7 @@ fn avoids(program: &str, needed: &[&str]) -> Result<()> {
         site.network.separate(lost, other)?;
     }
     until("the member knows that it lost the others", || Ok(!site.is_healthy(lost)?))?;
+    until("the others have a new leader", || Ok(site.member(true)? != lost))?;
     // The balancer asks for the members' health every half second, and believes the third answer.
     park_timeout(Duration::from_secs(2));
     let connections = site.network.connections(lost)?;

@@ -9,6 +9,7 @@ use kvd_tests::cluster::process::{Cluster, Place, Program};
 use tempfile::TempDir;
 
 use crate::crowd::{Crowd, judge};
+use crate::measure::data_folder;
 use crate::network::{Network, is_possible};
 
 const CLIENTS: usize = 60;
@@ -82,7 +83,7 @@ fn scene(test: &str, fault: Fault) -> Result<()> {
 impl Scene {
     fn new() -> Result<Self> {
         let network = Network::new(3)?;
-        let folder = TempDir::new()?;
+        let folder = data_folder()?;
         let place = |member| Place {
             folder: folder.path().to_owned(),
             address: Network::address(member),

@@ -4,6 +4,8 @@ use std::env;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::fs::statvfs;
+use tempfile::TempDir;
 
 /// Names how often each fault is repeated.
 const RUNS: &str = "KVD_LAB_RUNS";
@@ -12,6 +14,13 @@ const RUNS: &str = "KVD_LAB_RUNS";
 pub(crate) fn runs() -> Result<usize> {
     let Ok(runs) = env::var(RUNS) else { return Ok(1) };
     runs.parse().with_context(|| format!("{RUNS}={runs} is not a number"))
+}
+
+/// A folder for the members' data: in memory, if 4 GiB are free there. On a shared disk, one sync can take longer than
+/// a whole failover may.
+pub(crate) fn data_folder() -> std::io::Result<TempDir> {
+    let has_room = statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize >= (4 << 30));
+    if has_room { TempDir::new_in("/dev/shm") } else { TempDir::new() }
 }
 
 /// The times of one kind of fault.

@@ -166,6 +166,8 @@ impl Scene {
         put(self, "first".to_owned())?;
         for (member, url) in urls.iter().enumerate() {
             self.site.kill(Role::Member, member)?;
+            // A put that is forwarded to a dying leader has an unknown outcome.
+            let _leader = self.site.member(true)?;
             put(self, format!("without-{member}"))?;
             if self.by_path {
                 let lost = format!("! kvctl --endpoints={url} --command-timeout=300ms get k");

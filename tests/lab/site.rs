@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use kvd_tests::tools;
 use tempfile::TempDir;
 
+use crate::measure::data_folder;
 use crate::network::{self, CLIENTS, Network};
 
 /// Where each host has its certificates, according to descriptions with `certificates`.
@@ -78,6 +79,7 @@ pub(crate) struct Site {
     running: BTreeMap<(Role, usize), Process>,
     pub(crate) network: Network,
     folder: TempDir,
+    _data: TempDir,
 }
 
 impl Site {
@@ -97,9 +99,10 @@ impl Site {
             return Ok(None);
         }
         let folder = tempfile::tempdir()?;
-        generate(folder.path(), balancers, settings)?;
+        let data = data_folder()?;
+        generate(folder.path(), data.path(), balancers, settings)?;
         let network = Network::new(MEMBERS + balancers)?;
-        let mut site = Self { running: BTreeMap::new(), network, folder };
+        let mut site = Self { running: BTreeMap::new(), network, folder, _data: data };
         for member in 0..MEMBERS {
             let rules = site.files(member).join("kvd.nft").display().to_string();
             let name = site.network.name(member);
@@ -214,10 +217,10 @@ fn program(name: &str) -> Option<PathBuf> {
     tools::in_path(name).or_else(|| of_root.is_file().then_some(of_root))
 }
 
-fn generate(folder: &Path, balancers: usize, settings: &str) -> Result<()> {
+fn generate(folder: &Path, data: &Path, balancers: usize, settings: &str) -> Result<()> {
     let host = |at| format!("{{name: h{at}, address: {}}}", Network::address(at));
     let members = (0..MEMBERS).map(|at| {
-        let data_dir = folder.join(format!("data{at}"));
+        let data_dir = data.join(format!("data{at}"));
         let address = Network::address(at);
         format!("{{name: h{at}, address: {address}, data-dir: {}}}", data_dir.display())
     });
