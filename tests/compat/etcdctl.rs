@@ -14,7 +14,6 @@ use kvd_tests::tools;
 use tempfile::TempDir;
 
 use crate::mask::Mask;
-use crate::memory;
 use crate::tls::Encrypted;
 
 /// The commands, in order; later ones depend on earlier ones. `|` separates standard input, `@0` and `@all` stand for
@@ -240,8 +239,8 @@ struct Session<'a> {
     tool: &'a Path,
     cluster: Cluster,
     pki: Option<Pki>,
-    /// Contains the data of the members.
-    _folder: TempDir,
+    /// Contains the data of encrypted members.
+    _folder: Option<TempDir>,
     endpoints: Vec<String>,
     mask: Mask,
     added: String,
@@ -251,10 +250,9 @@ impl<'a> Session<'a> {
     fn start(tool: &'a Path, program: &Program, encrypted: bool) -> anyhow::Result<Self> {
         let (cluster, pki, folder) = if encrypted {
             let Encrypted { cluster, pki, folder, .. } = Encrypted::start(program, 3, &[])?;
-            (cluster, Some(pki), folder)
+            (cluster, Some(pki), Some(folder))
         } else {
-            let (folder, cluster) = memory::cluster(program, 3, &[])?;
-            (cluster, None, folder)
+            (Cluster::start(program, 3, &[])?, None, None)
         };
         let (endpoints, mask, added) = (cluster.endpoints(), Mask::default(), String::new());
         let mut session = Self { tool, cluster, pki, _folder: folder, endpoints, mask, added };

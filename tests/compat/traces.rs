@@ -20,11 +20,8 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
-use tempfile::TempDir;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
-
-use crate::memory;
 
 /// Spans are sent every five seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -133,14 +130,10 @@ fn put(url: &str, trace: u128, sampled: bool) -> anyhow::Result<()> {
     })
 }
 
-fn start(
-    program: &Program,
-    members: usize,
-    collector: &Collector,
-) -> anyhow::Result<(TempDir, Cluster)> {
+fn start(program: &Program, members: usize, collector: &Collector) -> anyhow::Result<Cluster> {
     let address = collector.listen()?;
     let flags = [FLAGS[0].to_owned(), FLAGS[1].to_owned(), format!("{}={address}", FLAGS[2])];
-    memory::cluster(program, members, &flags)
+    Cluster::start(program, members, &flags)
 }
 
 /// The parts of a span that do not depend on which member answered.
@@ -161,7 +154,7 @@ fn a_call_is_told_as_etcd_tells_it() -> anyhow::Result<()> {
     };
     for program in [etcd, Program::kvd()?] {
         let collector = Collector::default();
-        let (_data, cluster) = start(&program, 1, &collector)?;
+        let cluster = start(&program, 1, &collector)?;
         let url = cluster.members()[0].client_url();
         put(url, 2, false)?;
         put(url, 1, true)?;
@@ -183,7 +176,7 @@ fn a_call_is_told_as_etcd_tells_it() -> anyhow::Result<()> {
 #[test]
 fn a_put_is_one_trace_over_all_members() -> anyhow::Result<()> {
     let collector = Collector::default();
-    let (_data, cluster) = start(&Program::kvd()?, 3, &collector)?;
+    let cluster = start(&Program::kvd()?, 3, &collector)?;
     let names: BTreeSet<_> = ["m0", "m1", "m2"].map(str::to_owned).into();
     let mut forwarded = 0;
     for (asked, member) in (1..).zip(cluster.members()) {

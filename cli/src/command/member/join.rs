@@ -249,13 +249,12 @@ impl Joining {
     }
 }
 
-/// Whether the member runs, which it does if the leader has heard from it since this command began. `None` if it has
-/// been silent only for a short time: it may have been killed just before.
+/// Whether the member runs, which it does if the leader has heard from it lately. `None` if that was before this
+/// command began: it may have been killed just before.
 fn runs(member: &MemberProgress, since_begun: Duration) -> Option<bool> {
     const SILENCE_MAX: Duration = Duration::from_secs(3);
     match member.silent_ms.map(Duration::from_millis) {
-        Some(silent) if silent < since_begun => Some(true),
-        Some(silent) if silent <= SILENCE_MAX => None,
+        Some(silent) if silent <= SILENCE_MAX => (silent < since_begun).then_some(true),
         _ => Some(false),
     }
 }
@@ -271,5 +270,18 @@ fn lacks(member: &MemberProgress, progress: &ProgressReply) -> String {
             "is a learner: run `kvctl member promote` to make it a voter".to_owned()
         }
         None => format!("is {} entries behind", progress.last.saturating_sub(member.matched)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_answered_once_and_fell_silent_does_not_run() {
+        let silent = |ms| MemberProgress { silent_ms: Some(ms), ..MemberProgress::default() };
+        assert_eq!(runs(&silent(100), Duration::from_secs(1)), Some(true));
+        assert_eq!(runs(&silent(2_000), Duration::from_secs(1)), None);
+        assert_eq!(runs(&silent(9_000), Duration::from_secs(10)), Some(false));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -135,8 +135,12 @@ impl Vault {
     fn write_revoked(&mut self, serials: BTreeSet<Vec<u8>>) -> Result<String, Failure> {
         let mut list = self.authority.revoke(serials.clone(), LIST_DAYS).map_err(impossible)?;
         // OpenSSL applies a list only to the certificates of its signer, so the old authority signs one, too.
-        let key = fs::read_to_string(self.output.join(AUTHORITY).join("previous.key"));
-        if let (Some((certificate, _)), Ok(key)) = (self.previous.clone(), key) {
+        let path = self.output.join(AUTHORITY).join("previous.key");
+        let key = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            read => Some(read.map_err(|error| failed(&path, &error))?),
+        };
+        if let (Some((certificate, _)), Some(key)) = (self.previous.clone(), key) {
             let old = Authority::open(Issued { certificate, key }).map_err(impossible)?;
             list.push_str(&old.revoke(serials, LIST_DAYS).map_err(impossible)?);
         }
