@@ -8,7 +8,7 @@
 //! that are not visited, each thread verifies one half.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeBounds};
 use std::sync::{PoisonError, mpsc};
 
 use bytes::Bytes;
@@ -238,8 +238,8 @@ fn last_meta(tree: &sled::Db) -> Result<(Option<Covered>, bool), StoreError> {
 /// Deletes, durably, all records with a sequence above the last meta's.
 pub(super) fn drop_above(tree: &sled::Db, sequence: u64) -> Result<(), StoreError> {
     let mut dropped = false;
-    for key in tree.iter().keys() {
-        let key = key.map_err(failed)?;
+    for item in in_pages(tree, ..) {
+        let (key, _) = item?;
         let Some((name, _)) = Name::parse(&key) else {
             return Err(StoreError::Corrupt(format!("unknown key {}", items::hex(&key))));
         };
@@ -343,8 +343,8 @@ pub(super) const PAGE_ITEMS: usize = 8;
 /// Returns items in order; pages that were read leave the cache again.
 fn in_pages(
     tree: &sled::Db,
-    keys: Range<Vec<u8>>,
-) -> impl Iterator<Item = Result<(sled::IVec, sled::IVec), StoreError>> + '_ {
+    keys: impl RangeBounds<Vec<u8>>,
+) -> impl Iterator<Item = Result<(sled::IVec, sled::IVec), StoreError>> {
     let mut items = 0;
     tree.range(keys).map(move |item| {
         let (key, value) = item.map_err(failed)?;
