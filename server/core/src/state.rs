@@ -7,6 +7,7 @@ mod check;
 mod commands;
 mod leases;
 mod open;
+mod quick;
 mod requests;
 
 use std::sync::{Arc, Weak};
@@ -33,12 +34,12 @@ pub use crate::mvcc::compact::CompactProgress;
 /// Resources of this member that the state may use; they don't affect replicated data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Bytes of blocks kept in memory, in addition to those that are not yet durable.
+    /// The most bytes of blocks kept in memory, in addition to those that are not yet durable.
     pub cache_bytes: usize,
 }
 
 impl Options {
-    /// 32 MiB of blocks: set together with the other memory limits, which add up.
+    /// Up to 32 MiB of blocks: set together with the other memory limits, which add up.
     pub const DEFAULT: Self = Self { cache_bytes: 32 << 20 };
 }
 

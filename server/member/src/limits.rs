@@ -42,6 +42,10 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(3);
 /// Entries applied between two published Views: publishing each entry by itself would cost too much.
 pub const APPLY_SLICE_ENTRIES: usize = 64;
 
+/// The most entries that the thread of consensus applies by itself. For more, waking the applier's thread is worth its
+/// cost, and consensus goes on meanwhile.
+pub(crate) const APPLY_AT_ONCE_ENTRIES_MAX: usize = 32;
+
 /// Bytes of changes after which a checkpoint is cut. More would take memory and make starts slow; fewer would cost the
 /// disk.
 pub const CHECKPOINT_BYTES: u64 = 8 << 20;

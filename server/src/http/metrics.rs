@@ -93,6 +93,7 @@ fn set_node(figures: &Figures, status: &Status) {
     figures.slow_watchers.set(signed(status.watches.lagging as u64));
     figures.watch_lag_revisions.set(status.watches.lag_revisions);
     figures.revision.set(status.revision.0);
+    figures.purged.set(signed(status.purged.0));
     figures.checkpoint.set(signed(status.checkpoint.0));
     figures.compaction_blocked_seconds.set(signed(status.compaction_waited.as_secs()));
     figures.request_sessions.set(signed(status.requests.sessions as u64));

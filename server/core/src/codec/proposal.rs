@@ -20,7 +20,9 @@ const TRACED: u8 = 2;
 
 /// Encodes a proposal for the log.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    let mut out = Writer::versioned(if proposal.trace.is_some() { TRACED } else { VERSION });
+    const USUAL_BYTES: usize = 1 << 10;
+    let version = if proposal.trace.is_some() { TRACED } else { VERSION };
+    let mut out = Writer::with_room(version, USUAL_BYTES);
     if let Some(trace) = proposal.trace {
         out.fixed_u128(trace.trace_id);
         out.fixed_u64(trace.span_id);
@@ -37,7 +39,7 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
         out.u64(actor.auth_revision);
     });
     write_command(&mut out, &proposal.command);
-    out.finish()
+    out.finish_tight()
 }
 
 /// Decodes a proposal; its keys and values are slices of the input.

@@ -11,6 +11,9 @@ use crate::ids::{ChangeId, Index, LogId, MemberId, Revision, Term};
 /// Maximum length of a 64-bit LEB128 varint.
 const VARINT_BYTES_MAX: usize = 10;
 
+/// Room for a few numbers, such as the outcome of a put.
+const SMALL_VALUE_BYTES: usize = 32;
+
 /// Encodes one value.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
@@ -20,7 +23,19 @@ pub(crate) struct Writer {
 impl Writer {
     /// Starts with the format's version byte.
     pub(crate) fn versioned(version: u8) -> Self {
-        Self { buffer: vec![version] }
+        Self::with_room(version, SMALL_VALUE_BYTES)
+    }
+
+    /// The same, with room for this many bytes.
+    pub(crate) fn with_room(version: u8, bytes: usize) -> Self {
+        let mut buffer = Vec::with_capacity(bytes);
+        buffer.push(version);
+        Self { buffer }
+    }
+
+    /// Copies the value into a buffer without spare room, for a value that stays in memory.
+    pub(crate) fn finish_tight(self) -> Bytes {
+        Bytes::copy_from_slice(&self.buffer)
     }
 
     pub(crate) fn finish(self) -> Bytes {
@@ -46,6 +61,8 @@ impl Writer {
 
     pub(crate) fn bytes(&mut self, value: &[u8]) {
         self.u64(value.len() as u64);
+        // Otherwise the next number would double the buffer of a large value.
+        self.buffer.reserve(value.len() + SMALL_VALUE_BYTES);
         self.buffer.extend_from_slice(value);
     }
 

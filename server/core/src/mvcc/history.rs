@@ -212,6 +212,11 @@ impl History {
         parts.sealed_bytes + parts.open_bytes as u64
     }
 
+    /// Whether [`Self::push`] would not have to wait at this moment.
+    pub(crate) fn is_unlocked(&self) -> bool {
+        self.parts.try_write().is_ok()
+    }
+
     fn load(&self, id: BlockId, access: Access) -> Result<Option<Arc<Block>>, ReadError> {
         if let Some(block) = self.cache().get(id) {
             return Ok(Some(block));
@@ -221,7 +226,7 @@ impl History {
         }
         let block = self.read(id)?;
         if let Some(block) = &block {
-            self.cache().insert(id, Arc::clone(block));
+            self.cache().insert_missed(id, Arc::clone(block));
         }
         Ok(block)
     }

@@ -56,6 +56,12 @@ impl Shared {
         self.keys.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether a write would not have to wait at this moment.
+    pub(crate) fn is_unlocked(&self) -> bool {
+        let keys = self.keys.try_write().is_ok();
+        keys && self.history.is_unlocked()
+    }
+
     /// Hold it only for short: readers wait meanwhile.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Keys> {
         self.keys.write().unwrap_or_else(PoisonError::into_inner)

@@ -27,7 +27,8 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    fn branch<'t>(&self, txn: &'t Txn) -> &'t [TxnOp] {
+    /// The operations that run.
+    pub(crate) fn branch<'t>(&self, txn: &'t Txn) -> &'t [TxnOp] {
         if self.succeeded { &txn.success } else { &txn.failure }
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! The applier takes committed entries in slices: it applies each entry, makes the result visible, tells the watchers,
 //! then answers. This order is a promise: a caller that has the answer can read the result on this member. The applier
-//! never waits for a reader, a client or a watcher, because a slow one would cost the cluster its leader. Between
+//! never waits for a client or a watcher, because a slow one would delay every write in the cluster. Between
 //! slices it does bounded steps of physical compaction and hands checkpoints to the checkpointer.
 
+mod at_once;
 pub(crate) mod feed;
 #[cfg(any(test, feature = "testing"))]
 mod forge;
@@ -15,7 +16,8 @@ mod requests;
 mod rhythm;
 pub(crate) mod state_samples;
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use kvd_core::checkpoint::{Checkpoint, Meta};
@@ -30,7 +32,7 @@ use kvd_core::state::{CompactProgress, State};
 use kvd_core::view::Sparse;
 use kvd_telemetry::metrics::ApplyMeters;
 use kvd_telemetry::traces::Traces;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use self::pins::Pins;
@@ -48,10 +50,13 @@ const QUEUE: usize = 64;
 /// Answers the proposer of one entry.
 pub(crate) type Reply = Box<dyn FnOnce(Applied) + Send>;
 
+/// Committed entries, in order; with a reply if they were proposed here.
+type Committed = VecDeque<(Entry, Option<Reply>)>;
+
 /// Requests to the applier.
 pub(crate) enum Work {
     /// Apply committed entries, in order.
-    Entries(Vec<(Entry, Option<Reply>)>, oneshot::Sender<Result<(), String>>),
+    Entries(Committed, oneshot::Sender<Result<(), String>>),
     /// Hand a checkpoint at the applied index to the checkpointer, unless one is on its way.
     Checkpoint(oneshot::Sender<Option<Meta>>),
     /// A checkpoint of the state with this generation became durable.
@@ -68,6 +73,10 @@ pub(crate) enum Work {
 #[derive(Clone)]
 pub(crate) struct Applier {
     queue: mpsc::Sender<Work>,
+    /// Belongs to its thread, which also frees the state.
+    worker: Weak<Mutex<ApplyWorker>>,
+    /// The one permit to apply entries outside the worker's thread.
+    at_once: Arc<Semaphore>,
     published: Published,
     feed: Feed,
     samples: Samples,
@@ -132,9 +141,12 @@ impl Applier {
             #[cfg(any(test, feature = "testing"))]
             forge: forge.clone(),
         };
-        serve_queue(threads, "apply", work, worker)?;
+        let worker = Arc::new(Mutex::new(worker));
+        serve_queue(threads, "apply", work, Arc::clone(&worker))?;
         Ok(Self {
             queue,
+            worker: Arc::downgrade(&worker),
+            at_once: Arc::new(Semaphore::new(1)),
             published,
             feed,
             samples,
@@ -184,14 +196,14 @@ impl Worker<Work> for ApplyWorker {
         }
         self.compaction_blocked = false;
         match work {
-            Work::Entries(entries, done) => {
-                let result = self.apply(entries).map_err(|error| self.end(&error));
+            Work::Entries(mut entries, done) => {
+                let result = self.apply_while(&mut entries, |_, _| true);
+                let result = result.map_err(|error| self.end(&error));
                 self.pins.set_compacting(self.state.is_compacting());
                 if !self.void && self.is_checkpoint_due() {
                     self.checkpoint();
                 }
-                let is_behind = self.state.unsealed_bytes() >= UNSEALED_BYTES_MAX;
-                if !self.void && self.checkpoint_in_flight && is_behind {
+                if !self.void && self.is_ahead_of_disk() {
                     self.held = Some(done);
                 } else {
                     let _openraft_gone = done.send(result);
@@ -286,14 +298,20 @@ impl ApplyWorker {
         reason
     }
 
-    fn apply(&mut self, mut entries: Vec<(Entry, Option<Reply>)>) -> Result<(), Fatal> {
-        let mut entries = entries.drain(..).peekable();
-        let mut answers = Vec::with_capacity(APPLY_SLICE_ENTRIES);
-        let mut leases = Vec::new();
-        while entries.peek().is_some() {
-            let slice_begun = std::time::Instant::now();
+    /// Applies and removes entries from the front, as long as `may` allows the next one.
+    fn apply_while(
+        &mut self,
+        entries: &mut Committed,
+        may: fn(&State, &Entry) -> bool,
+    ) -> Result<(), Fatal> {
+        let (mut answers, mut leases) = (Vec::new(), Vec::new());
+        while !entries.is_empty() {
+            let (slice_begun, left) = (std::time::Instant::now(), entries.len());
             let mut revisions = Vec::new();
-            for (entry, reply) in entries.by_ref().take(APPLY_SLICE_ENTRIES) {
+            while left - entries.len() < APPLY_SLICE_ENTRIES
+                && entries.front().is_some_and(|(entry, _)| may(&self.state, entry))
+                && let Some((entry, reply)) = entries.pop_front()
+            {
                 #[cfg(any(test, feature = "testing"))]
                 let entry = self.forge.pass(entry);
                 let _steps = self.traces.steps("apply", &entry.proposal);
@@ -308,6 +326,9 @@ impl ApplyWorker {
                 // An entry whose answer is awaited here was proposed here.
                 leases.extend(applied.leases.drain(..).map(|change| (change, reply.is_some())));
                 answers.extend(reply.map(|reply| (reply, applied)));
+            }
+            if entries.len() == left {
+                break;
             }
             self.leases.follow(leases.drain(..));
             self.publish(revisions);
@@ -343,6 +364,11 @@ impl ApplyWorker {
         }
     }
 
+    /// Whether more entries must wait for the checkpoint in flight.
+    fn is_ahead_of_disk(&self) -> bool {
+        self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_MAX
+    }
+
     fn is_checkpoint_due(&self) -> bool {
         let (applied, (_, members)) = (self.state.applied().index, self.state.membership());
         self.state.unsealed_bytes() >= CHECKPOINT_BYTES
@@ -366,94 +392,4 @@ impl ApplyWorker {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
-    use kvd_core::checkpoint::CheckpointStore;
-    use kvd_core::checkpoint::mem::MemStore;
-    use kvd_core::ids::{LogId, MemberId, Term};
-    use kvd_core::state::Options;
-
-    use super::*;
-    use crate::limits::STATE_SAMPLES_KEPT;
-
-    struct Scene {
-        applier: Applier,
-        checkpoints: std::sync::mpsc::Receiver<(u64, Checkpoint)>,
-        reasons: std::sync::mpsc::Receiver<String>,
-    }
-
-    fn empty_state() -> State {
-        let store: Arc<dyn CheckpointStore> = Arc::new(MemStore::new());
-        State::open(store, Options::DEFAULT).unwrap()
-    }
-
-    fn scene(entries_max: u64) -> Scene {
-        let (checkpoint, checkpoints) = std::sync::mpsc::channel();
-        let (reason, reasons) = std::sync::mpsc::channel();
-        let send = Box::new(move |generation, cut| checkpoint.send((generation, cut)).unwrap());
-        let fatal = Box::new(move |text| reason.send(text).unwrap());
-        let leases = LeaseClock::new(Duration::from_secs(1));
-        let state = empty_state();
-        let meters = kvd_telemetry::metrics::Meters::default().apply;
-        let followers =
-            Followers { leases, samples: Samples::new(4), meters, traces: Traces::default() };
-        let applier =
-            Applier::start(Threads::Os, state, send, Rhythm::alone(entries_max), fatal, followers)
-                .unwrap();
-        Scene { applier, checkpoints, reasons }
-    }
-
-    fn entry(index: u64, proposal: Option<&'static [u8]>) -> (Entry, Option<Reply>) {
-        let log_id = LogId { term: Term(1), node: MemberId(1), index: Index(index) };
-        let proposal = proposal.map(Bytes::from_static);
-        (Entry { log_id, proposal, membership: None }, None)
-    }
-
-    #[tokio::test]
-    async fn nothing_comes_of_a_state_that_failed() {
-        let scene = scene(1);
-        let refused = scene.applier.apply(vec![entry(1, None), entry(2, Some(&[0xff]))]).await;
-        assert!(refused.is_err());
-        assert!(!scene.reasons.recv().unwrap().is_empty());
-        assert!(scene.applier.checkpoint().await.is_err(), "not even when asked for");
-        assert!(scene.applier.capture().await.is_err());
-        assert!(scene.checkpoints.try_recv().is_err(), "and it was due");
-    }
-
-    #[tokio::test]
-    async fn whoever_waits_for_an_index_is_woken_by_it() {
-        let scene = scene(u64::MAX);
-        let published = scene.applier.published().clone();
-        let waiting = tokio::spawn({
-            let published = published.clone();
-            async move { published.at_least(Index(2)).await.at().index }
-        });
-        scene.applier.apply(vec![entry(1, None)]).await.unwrap();
-        scene.applier.apply(vec![entry(2, None), entry(3, None)]).await.unwrap();
-        assert!(waiting.await.unwrap() >= Index(2));
-        assert_eq!(published.at_least(Index(3)).await.at().index, Index(3));
-    }
-
-    /// However the entries are split into slices and batches.
-    #[tokio::test]
-    async fn a_sample_is_taken_at_every_index_that_is_due() {
-        let scene = scene(u64::MAX);
-        let batch = |from, to| (from..=to).map(|index| entry(index, None)).collect();
-        scene.applier.apply(batch(1, 3)).await.unwrap();
-        assert_eq!(scene.applier.samples().all(), []);
-        let last = 4 * (STATE_SAMPLES_KEPT as u64 + 3) + 1;
-        scene.applier.apply(batch(4, last)).await.unwrap();
-        let indexes: Vec<u64> =
-            scene.applier.samples().all().iter().map(|sample| sample.index.0).collect();
-        let kept: Vec<u64> = (4..=last / 4).map(|number| 4 * number).collect();
-        assert_eq!(indexes, kept, "the newest");
-
-        let (done, installed) = oneshot::channel();
-        let install = Work::Install(1, Box::new(empty_state()), done);
-        scene.applier.send(install).await.unwrap();
-        installed.await.unwrap();
-        assert_eq!(scene.applier.samples().all(), [], "of a state that was replaced");
-    }
-}
+mod tests;

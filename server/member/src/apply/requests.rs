@@ -39,8 +39,12 @@ impl Applier {
         &self.published
     }
 
-    /// Applies committed entries; returns when they are visible and answered.
+    /// Applies committed entries; returns when they are visible and answered. The next call must wait for that.
     pub(crate) async fn apply(&self, entries: Vec<(Entry, Option<Reply>)>) -> Result<(), String> {
+        let mut entries = entries.into();
+        if self.apply_at_once(&mut entries)? {
+            return Ok(());
+        }
         let (done, applied) = oneshot::channel();
         self.send(Work::Entries(entries, done)).await?;
         applied.await.map_err(|_closed| stopped())?

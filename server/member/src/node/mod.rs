@@ -271,6 +271,7 @@ impl Node {
             committed: self.raft.committed(),
             applied: view.at().index,
             last: self.raft.last(),
+            purged: self.raft.purged(),
             checkpoint: self.checkpoints.last().map_or(Index(0), |meta| meta.applied.index),
             revision: view.revision(),
             is_learner: !votes && !awaits_vote,

@@ -171,7 +171,8 @@ async fn pack(node: &Node) -> Result<(), String> {
     loop {
         let generation = node.checkpoints.generation();
         let (view, began) = (node.view(), Instant::now());
-        let read = node.reclaim.aside.run(move || view.sparse_after(after)).await;
+        let read = node.reclaim.aside.run(move || view.sparse_after(after));
+        let read = node.applier.beside_slow_read(read).await;
         let sparse = read.ok_or("the member is stopping")?.map_err(|error| {
             let reason = error.into_fatal().to_string();
             node.fatal.raise(reason.clone());

@@ -124,6 +124,8 @@ pub struct Status {
     pub applied: Index,
     /// The last entry of this member's log.
     pub last: Index,
+    /// The last entry that was purged from this member's log.
+    pub purged: Index,
     /// The last entry in the newest durable checkpoint.
     pub checkpoint: Index,
     /// The store's revision.

@@ -237,11 +237,11 @@ impl Raft {
         let own = self.config.member_id;
         if metrics.state.is_leader() && metrics.vote.committed {
             let lease = Duration::from_millis(self.config.election_ms);
-            let alone = metrics.membership_config.membership().voter_ids().count() == 1;
+            let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
             let acknowledged =
                 metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() <= lease);
             let term = Term(metrics.current_term);
-            return (alone || acknowledged).then_some(Leadership { term, leader: own });
+            return (acknowledged || is_alone()).then_some(Leadership { term, leader: own });
         }
         drop(metrics);
         let age_max = Duration::from_millis(self.config.election_ms);
@@ -289,6 +289,12 @@ impl Raft {
     pub(crate) fn last(&self) -> Index {
         let last = self.inner.metrics().borrow_watched().last_log_index;
         last.map_or(Index(0), |last| Index(last).next())
+    }
+
+    /// The last entry that was purged from this member's log.
+    pub(crate) fn purged(&self) -> Index {
+        let purged = self.inner.metrics().borrow_watched().purged;
+        purged.map_or(Index(0), |id| types::log_id(&id).index)
     }
 
     /// From now on this member does not stand for election. It still votes and accepts entries.

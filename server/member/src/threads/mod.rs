@@ -6,7 +6,7 @@ pub mod checkpoint_lane;
 pub mod log_lane;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Instant;
@@ -48,6 +48,17 @@ pub trait Worker<T>: Send + 'static {
     /// Does one bounded step of background work, if there is any; returns whether there is more.
     fn idle(&mut self) -> bool {
         false
+    }
+}
+
+/// A worker that other threads may use between its items.
+impl<T, W: Worker<T>> Worker<T> for Arc<Mutex<W>> {
+    fn handle(&mut self, item: T) {
+        self.lock().unwrap_or_else(PoisonError::into_inner).handle(item);
+    }
+
+    fn idle(&mut self) -> bool {
+        self.lock().unwrap_or_else(PoisonError::into_inner).idle()
     }
 }
 
@@ -183,7 +194,7 @@ impl ReaderPool {
             return Ok(Self { queue: None });
         }
         let (queue, jobs) = mpsc::channel::<Job>(READS_QUEUED_MAX);
-        let jobs = Arc::new(std::sync::Mutex::new(jobs));
+        let jobs = Arc::new(Mutex::new(jobs));
         for reader in 0..count {
             let jobs = Arc::clone(&jobs);
             std::thread::Builder::new().name(format!("{name}-{reader}")).spawn(move || {

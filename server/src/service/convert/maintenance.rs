@@ -122,6 +122,7 @@ mod tests {
 
     fn status() -> Status {
         Status {
+            purged: Index(0),
             checkpoint: Index(0),
             header: Header { cluster_id: ClusterId(1), member_id: MemberId(2), term: Term(3) },
             leader: None,

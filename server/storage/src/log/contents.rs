@@ -25,6 +25,9 @@ impl EntryLocation {
 const _: () =
     assert!(size_of::<EntryLocation>() == 16, "the index in memory has 16 bytes an entry");
 
+/// The most written entries in memory, however small they are. A follower that lags more gets them from the disk.
+const TAIL_ENTRIES_MAX: usize = 8_000;
+
 /// An entry that is kept in memory.
 struct Recent {
     entry: LogEntry,
@@ -144,7 +147,7 @@ impl Contents {
 
     /// Drops the oldest entries in memory beyond the limit, if they are on disk.
     pub(super) fn trim_tail(&mut self) {
-        while self.tail_bytes > self.tail_bytes_max {
+        while self.tail_bytes > self.tail_bytes_max || self.tail.len() > TAIL_ENTRIES_MAX {
             let oldest = self.locations.len() - self.tail.len();
             if self
                 .locations

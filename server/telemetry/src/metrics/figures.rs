@@ -40,6 +40,8 @@ pub struct Figures {
     pub keys: Gauge,
     /// The revision up to which history is compacted.
     pub compacted: Gauge,
+    /// The last entry that was purged from the log.
+    pub purged: Gauge,
     /// The index of the last durable checkpoint.
     pub checkpoint: Gauge,
     /// Size of the store on the device in bytes.

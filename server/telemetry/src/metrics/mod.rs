@@ -262,6 +262,7 @@ impl Metrics {
                 "Index up to which the state is durable without the log",
                 &self.figures.checkpoint,
             ),
+            ("kvd_purged_index", "Index up to which the log was purged", &self.figures.purged),
         ];
         for (name, help, gauge) in gauges {
             self.registry.register(name, help, gauge.clone());

@@ -1,4 +1,7 @@
 //! A cache of blocks read from the store. Beyond a number of bytes, it drops the least recently used blocks.
+//!
+//! It starts with a quarter of its size and grows only when reads miss it, so history that is written and never read
+//! takes little memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +12,8 @@ use crate::mvcc::block::Block;
 #[derive(Debug)]
 pub(super) struct BlockCache {
     bytes_max: usize,
+    /// The present limit.
+    capacity: usize,
     bytes: usize,
     clock: u64,
     blocks: BTreeMap<BlockId, (Arc<Block>, u64)>,
@@ -17,7 +22,8 @@ pub(super) struct BlockCache {
 
 impl BlockCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: 0, clock: 0, blocks: BTreeMap::new(), by_use: BTreeMap::new() }
+        let (blocks, by_use) = (BTreeMap::new(), BTreeMap::new());
+        Self { bytes_max, capacity: bytes_max / 4, bytes: 0, clock: 0, blocks, by_use }
     }
 
     pub(super) fn get(&mut self, id: BlockId) -> Option<Arc<Block>> {
@@ -29,13 +35,19 @@ impl BlockCache {
         Some(Arc::clone(block))
     }
 
+    /// Adds a block that a read did not find here.
+    pub(super) fn insert_missed(&mut self, id: BlockId, block: Arc<Block>) {
+        self.capacity = self.bytes_max.min(self.capacity + block.memory_bytes());
+        self.insert(id, block);
+    }
+
     pub(super) fn insert(&mut self, id: BlockId, block: Arc<Block>) {
         self.remove(id);
         self.clock += 1;
         self.bytes += block.memory_bytes();
         self.blocks.insert(id, (block, self.clock));
         self.by_use.insert(self.clock, id);
-        while self.bytes > self.bytes_max {
+        while self.bytes > self.capacity {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
             self.remove(oldest);
         }
@@ -72,12 +84,23 @@ mod tests {
     }
 
     #[test]
+    fn only_misses_let_the_cache_grow() {
+        let mut cache = BlockCache::new(8 * block(2).1.memory_bytes());
+        (2..30).map(block).for_each(|(id, block)| cache.insert(id, block));
+        assert_eq!(cache.blocks.len(), 2);
+        (2..5).map(block).for_each(|(id, block)| cache.insert_missed(id, block));
+        assert_eq!(cache.blocks.len(), 5);
+        (5..20).map(block).for_each(|(id, block)| cache.insert_missed(id, block));
+        assert_eq!(cache.blocks.len(), 8);
+    }
+
+    #[test]
     fn the_least_recently_used_block_goes_first() {
         let size = block(2).1.memory_bytes();
         let mut cache = BlockCache::new(2 * size);
         for main in [2, 3] {
             let (id, block) = block(main);
-            cache.insert(id, block);
+            cache.insert_missed(id, block);
         }
         assert!(cache.get(block(2).0).is_some());
         let (id, newest) = block(4);

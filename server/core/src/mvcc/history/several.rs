@@ -70,7 +70,7 @@ impl History {
         for (id, block) in blocks.iter_mut().filter(|(_, block)| block.is_none()) {
             let Some(bytes) = read.next().flatten() else { continue };
             let decoded = Arc::new(decode_block(*id, bytes)?);
-            self.cache().insert(*id, Arc::clone(&decoded));
+            self.cache().insert_missed(*id, Arc::clone(&decoded));
             *block = Some(decoded);
         }
         Ok(blocks)
