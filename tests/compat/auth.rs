@@ -14,7 +14,6 @@ use kvd_tests::pki::CLIENT;
 use kvd_tests::{http, tools};
 
 use crate::etcdctl::{compare, compare_over};
-use crate::memory;
 use crate::tls::Encrypted;
 
 /// Longer than anything here takes on a busy machine.
@@ -204,8 +203,8 @@ fn ensure_guarded(endpoint: &str) -> anyhow::Result<()> {
 
 #[test]
 fn rights_outlive_restarts_and_reach_new_members() -> anyhow::Result<()> {
-    let (_data, mut cluster) =
-        memory::cluster(&Program::kvd()?, 3, &["--snapshot-count=20".to_owned()])?;
+    let mut cluster =
+        Cluster::start_in_memory(&Program::kvd()?, 3, &["--snapshot-count=20".to_owned()])?;
     guarded(&cluster)?;
     for endpoint in cluster.endpoints() {
         ensure_guarded(&endpoint)?;
@@ -271,7 +270,7 @@ fn a_restored_cluster_keeps_its_users() -> anyhow::Result<()> {
 
 #[test]
 fn who_loses_a_right_loses_the_watch() -> anyhow::Result<()> {
-    let (_data, cluster) = memory::cluster(&Program::kvd()?, 3, &[])?;
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     guarded(&cluster)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let endpoints = cluster.endpoints();
@@ -291,8 +290,8 @@ fn who_loses_a_right_loses_the_watch() -> anyhow::Result<()> {
 /// A token of the gateway's caller, and the answer to a request with it.
 #[test]
 fn tokens_end_with_the_password_and_with_disuse() -> anyhow::Result<()> {
-    let (_data, cluster) =
-        memory::cluster(&Program::kvd()?, 3, &["--auth-token-ttl=4".to_owned()])?;
+    let cluster =
+        Cluster::start_in_memory(&Program::kvd()?, 3, &["--auth-token-ttl=4".to_owned()])?;
     guarded(&cluster)?;
     let endpoints = cluster.endpoints();
     let log_in = || {

@@ -23,7 +23,6 @@ use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::tools;
 
-use crate::memory;
 use crate::tls::Encrypted;
 
 /// How long a service may take for each step.
@@ -149,7 +148,7 @@ fn uses_a_socket(name: &str) -> anyhow::Result<()> {
         tools::skip(name, "run tests/get-clients, or set KVD_CLIENTS");
         return Ok(());
     };
-    let (_data, mut cluster) = memory::cluster(&Program::kvd()?, 1, &[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
     let folder = tempfile::tempdir()?;
     let socket = format!("unix://{}/clients", folder.path().display());
     let member = cluster.member(0);

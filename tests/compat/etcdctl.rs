@@ -252,7 +252,7 @@ impl<'a> Session<'a> {
             let Encrypted { cluster, pki, folder, .. } = Encrypted::start(program, 3, &[])?;
             (cluster, Some(pki), Some(folder))
         } else {
-            (Cluster::start(program, 3, &[])?, None, None)
+            (Cluster::start_in_memory(program, 3, &[])?, None, None)
         };
         let (endpoints, mask, added) = (cluster.endpoints(), Mask::default(), String::new());
         let mut session = Self { tool, cluster, pki, _folder: folder, endpoints, mask, added };

@@ -14,7 +14,6 @@ mod flags;
 mod habits;
 mod http;
 mod mask;
-mod memory;
 mod migrate;
 mod moves;
 mod pages;

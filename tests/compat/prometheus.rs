@@ -10,8 +10,6 @@ use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::{http, tools};
 use serde_json::Value;
 
-use crate::memory;
-
 /// Metrics that etcd's own dashboards and alerts use, each as an expression that exceeds zero once the member has done
 /// what it counts.
 const MOVED: &[&str] = &[
@@ -193,7 +191,7 @@ fn prometheus_sees_what_happens() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     // Frequent checkpoints, so that the store is synced now and then.
     let flags = ["--metrics=extensive", "--snapshot-count=20"].map(str::to_owned);
-    let (_data, mut cluster) = memory::cluster(&Program::kvd()?, 3, &flags)?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &flags)?;
     let Some(prometheus) = Prometheus::start(folder.path(), &cluster)? else { return Ok(()) };
     prometheus.wait("sum(up)", |up| up == Some(3.0))?;
     work(&cluster)?;

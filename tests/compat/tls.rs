@@ -28,7 +28,7 @@ pub(crate) struct Encrypted {
 
 impl Encrypted {
     pub(crate) fn start(program: &Program, count: usize, flags: &[String]) -> anyhow::Result<Self> {
-        let folder = crate::memory::folder()?;
+        let folder = kvd_tests::cluster::process::memory_folder()?;
         let place = |_| Place { encrypted: true, ..Place::new(folder.path().to_owned()) };
         let places: Vec<Place> = (0..=count).map(place).collect();
         let addresses: Vec<_> = places.iter().map(|place| place.address).collect();
@@ -97,9 +97,7 @@ fn kubeadms_command_line_starts_members_and_a_learner_joins() -> anyhow::Result<
     caller.ensure_same_hashes()?;
     let health = ask(&encrypted, &["endpoint", "health", "--cluster"])?;
     ensure!(health.matches("is healthy").count() == 4, "{health}");
-    // On a slow machine, a member needs longer to start than others wait for an answer.
-    let late = ["this member does not answer", "the new cluster waits for a majority"];
-    let unexpected = encrypted.cluster.unexpected_log_lines(&late);
+    let unexpected = encrypted.cluster.unexpected_log_lines(&[]);
     ensure!(unexpected.is_empty(), "{unexpected:#?}");
     Ok(())
 }

@@ -133,7 +133,7 @@ fn put(url: &str, trace: u128, sampled: bool) -> anyhow::Result<()> {
 fn start(program: &Program, members: usize, collector: &Collector) -> anyhow::Result<Cluster> {
     let address = collector.listen()?;
     let flags = [FLAGS[0].to_owned(), FLAGS[1].to_owned(), format!("{}={address}", FLAGS[2])];
-    Cluster::start(program, members, &flags)
+    Cluster::start_in_memory(program, members, &flags)
 }
 
 /// The parts of a span that do not depend on which member answered.

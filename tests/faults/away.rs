@@ -3,6 +3,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use kvd_tests::cluster::process::{Cluster, Program};
@@ -27,7 +28,17 @@ fn a_follower_that_was_away_is_sent_what_changed() -> anyhow::Result<()> {
 
     // It is away while a hundredth of the bytes changes, in so many entries that the log drops them.
     cluster.member(follower).kill()?;
+    let leader = &endpoints[caller.leader()?];
+    let needed = metric(leader, "etcd_server_proposals_applied_total")?;
     ledger.merge(write(&endpoints, shape("b", VALUE_BYTES / 10), KEYS / 10)?);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    for round in 0.. {
+        if metric(leader, "kvd_purged_index")? > needed {
+            break;
+        }
+        ensure!(Instant::now() < deadline, "the log still has entry {needed:?}");
+        ledger.merge(write(&endpoints, shape(&format!("d{round}-"), 50), 50)?);
+    }
     let before = sent_bytes(&cluster)?;
     let serving = Load::start(&endpoints, Shape { writers: 1, ..shape("c", 100) })?;
     serving.wait_acknowledged(1)?;
@@ -63,6 +74,27 @@ fn write(endpoints: &[String], shape: Shape, count: u64) -> anyhow::Result<Ledge
         load.wait_acknowledged(50)?;
     }
     load.stop()
+}
+
+/// Writes until a member with a short log has purged every entry that it has now. A checkpoint does not prove that: a
+/// leader purges nothing that it still tries to send, even to a dead member.
+pub(crate) fn forget_log(endpoint: &str) -> anyhow::Result<()> {
+    write_until(endpoint, "kvd_purged_index")?;
+    // A checkpoint waits until the log is durable, and with it the purge.
+    write_until(endpoint, "kvd_checkpoint_index")
+}
+
+/// Writes until a member's metric of an index has passed everything that was written before.
+pub(crate) fn write_until(endpoint: &str, index: &str) -> anyhow::Result<()> {
+    let caller = Caller::new(&[endpoint.to_owned()])?;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    caller.put("later", "a little")?;
+    let applied = metric(endpoint, "etcd_server_proposals_applied_total")?.context("no answer")?;
+    while metric(endpoint, index)? < Some(applied) {
+        ensure!(Instant::now() < deadline, "{index} does not reach {applied}");
+        caller.put("later", "a little")?;
+    }
+    Ok(())
 }
 
 /// Bytes of snapshots sent by all members that answer.

@@ -134,8 +134,7 @@ fn a_whole_cluster_comes_back_from_one_file() -> anyhow::Result<()> {
     new.members()[0].wait_ready()?;
     ensure!(caller.get("k000")?.context("a key")?.value == "goes on", "lost by a restart");
     caller.ensure_same_hashes()?;
-    // Two members may elect a leader long before the third one has started.
-    let alarming = new.unexpected_log_lines(&["\"this member does not answer\""]);
+    let alarming = new.unexpected_log_lines(&[]);
     ensure!(alarming.is_empty(), "{alarming:?}");
     Ok(())
 }

@@ -15,7 +15,7 @@ use kvd_tests::fault::caller::Caller;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::away::{metric, sent_bytes};
+use crate::away::{forget_log, sent_bytes};
 use crate::start::damage_states;
 
 /// Time limit for what usually takes a moment.
@@ -236,7 +236,7 @@ fn a_member_that_takes_a_snapshot_keeps_up_the_majority() -> anyhow::Result<()> 
     // It needs the whole state, because the member is behind the compacted revision.
     let request = CompactionRequest { revision, physical: true };
     caller.run(|client| async move { client.compact(request).await })?;
-    forget_log(&caller, &endpoints[leader])?;
+    forget_log(&endpoints[leader])?;
     let before = sent_bytes(&cluster)?;
     cluster.member(gone).kill()?;
     cluster.member(away).spawn()?;
@@ -259,21 +259,6 @@ fn a_member_that_takes_a_snapshot_keeps_up_the_majority() -> anyhow::Result<()> 
     eprintln!("{sent} bytes sent, {reads} reads meanwhile, the longest took {longest:?}");
     ensure!(sent > (KEYS * VALUE_BYTES) as u64, "only {sent} bytes were sent");
     ensure!(longest < 3 * ELECTION, "a read waited for {longest:?}");
-    Ok(())
-}
-
-/// Writes until this member's log starts after everything that it has now, because the log goes back only to the
-/// checkpoint before the last.
-fn forget_log(caller: &Caller, endpoint: &str) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    for _ in 0..3 {
-        let applied = metric(endpoint, "etcd_server_proposals_applied_total")?;
-        ensure!(applied.is_some(), "it does not say what it applied");
-        while metric(endpoint, "kvd_checkpoint_index")? < applied {
-            ensure!(Instant::now() < deadline, "no checkpoint of entry {applied:?}");
-            caller.put("later", "a little")?;
-        }
-    }
     Ok(())
 }
 

@@ -81,12 +81,7 @@ fn run(test: &str, program: &Program, kills: u64) -> anyhow::Result<()> {
     }
     report(&ledgers);
     judge(&endpoints, &ledgers)?;
-    // Leases still expire, so the revision may change between the answers of two members.
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(error) = caller.ensure_same_hashes() {
-        ensure!(Instant::now() < deadline, "{error:#}");
-    }
-    Ok(())
+    caller.ensure_same_hashes()
 }
 
 /// Waits until there are enough new revisions and another compaction; returns the version of the compaction key.

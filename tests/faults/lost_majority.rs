@@ -9,7 +9,7 @@ use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::refusal::Refusal;
 
-use crate::away::metric;
+use crate::away::forget_log;
 use crate::start::damage_states;
 
 const FORCE: &str = "--force-new-cluster";
@@ -30,7 +30,7 @@ fn survivor(flags: &[&str]) -> anyhow::Result<(Cluster, Caller, i64)> {
         all.put(&format!("k{number}"), vec![b'v'; 5_000])?;
     }
     if flags == SHORT_LOG {
-        write_until_purged(&all, &cluster.endpoints()[0])?;
+        forget_log(&cluster.endpoints()[0])?;
     }
     // A member applies entries before they are on its own disk. Without the third member, the last write needs the
     // first member's disk, which may still lack the note that the write is committed.
@@ -41,20 +41,6 @@ fn survivor(flags: &[&str]) -> anyhow::Result<(Cluster, Caller, i64)> {
         cluster.member(at).kill()?;
     }
     Ok((cluster, first, last))
-}
-
-/// Writes until a member's log cannot rebuild its state. The second checkpoint starts a purge in the background, and
-/// later checkpoints wait until the log is durable.
-fn write_until_purged(caller: &Caller, endpoint: &str) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    for _ in 0..4 {
-        let before = metric(endpoint, "kvd_checkpoint_index")?;
-        while metric(endpoint, "kvd_checkpoint_index")? == before {
-            ensure!(begun.elapsed() < PATIENCE, "no checkpoint after {before:?}");
-            caller.put("k0", vec![b'v'; 5_000])?;
-        }
-    }
-    Ok(())
 }
 
 fn forced(cluster: &Cluster) -> Vec<String> {

@@ -12,8 +12,6 @@ use anyhow::{Context as _, bail, ensure};
 use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 
-use crate::start::three_in_memory;
-
 const FORCE: &str = "--force-new-cluster";
 
 /// Writes through one endpoint until told to stop, and ignores errors.
@@ -205,7 +203,7 @@ fn an_old_copy_catches_up() -> anyhow::Result<()> {
 /// told of these writes, and elects no leader that lacks them, even after a restart.
 #[test]
 fn an_old_copy_elects_nobody_who_lacks_what_it_acknowledged() -> anyhow::Result<()> {
-    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.put("k", "before")?;
     let [leader, follower, away] = parts(&caller)?;
@@ -238,7 +236,7 @@ fn an_old_copy_elects_nobody_who_lacks_what_it_acknowledged() -> anyhow::Result<
 /// reports that at once, and keeps them.
 #[test]
 fn a_longer_history_is_noticed_at_once() -> anyhow::Result<()> {
-    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.put("k", "before")?;
     let [leader, follower, away] = parts(&caller)?;

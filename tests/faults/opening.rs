@@ -11,7 +11,8 @@ use anyhow::{Context as _, ensure};
 use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 
-use crate::start::{one, pass_checkpoints, start_again};
+use crate::away::forget_log;
+use crate::start::{one, start_again};
 
 /// Time limit for what usually takes a moment.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -114,7 +115,7 @@ fn a_log_that_lost_its_end_is_refused() -> anyhow::Result<()> {
     ensure!(copied.success(), "the log was not copied");
     cluster.member(0).restart()?;
     write_some(&cluster, 50..100)?;
-    pass_checkpoints(&cluster, 0)?;
+    forget_log(cluster.members()[0].client_url())?;
     cluster.member(0).kill()?;
     fs::rename(&wal, &aside)?;
     fs::rename(&yesterday, &wal)?;

@@ -161,8 +161,7 @@ fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
         ensure!(taken < 3 * alive + (32 << 20), "{endpoint}: {taken} bytes for {alive}");
         ledger.ensure_kept(&caller.all(endpoint, "w")?.0).with_context(|| endpoint.clone())?;
     }
-    // A leader logs this warning if a follower stalls for an election timeout.
-    let alarming = cluster.unexpected_log_lines(&["\"this member does not answer\""]);
+    let alarming = cluster.unexpected_log_lines(&[]);
     ensure!(alarming.is_empty(), "{alarming:#?}");
     Ok(())
 }

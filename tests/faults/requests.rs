@@ -13,8 +13,6 @@ use kvd_tests::tools;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use crate::start::three_in_memory;
-
 const CLIENT: &str = "00000000c0ffee01";
 
 /// A client's session, and the members.
@@ -89,7 +87,7 @@ fn run(test: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
 /// Every kind of request that may have an id, repeated at each member, gets the first answer again.
 #[test]
 fn a_repetition_at_any_member_is_answered_as_the_first() -> anyhow::Result<()> {
-    let (_folder, cluster) = three_in_memory(&[])?;
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     run(async {
         let session = Session::open(&cluster.endpoints()).await?;
         let first = session.put(0, &session.id(1, 0), "k").await?;
@@ -154,7 +152,7 @@ fn a_repetition_at_any_member_is_answered_as_the_first() -> anyhow::Result<()> {
 /// Later leaders know the answers too, even after all members were killed.
 #[test]
 fn answers_outlive_leaders_and_restarts() -> anyhow::Result<()> {
-    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     let endpoints = cluster.endpoints();
     let (mut first, mut id) = (0, String::new());
     run(async {

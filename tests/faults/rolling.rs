@@ -15,8 +15,6 @@ use kvd_tests::tools;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
-use crate::start::three_in_memory;
-
 /// Clients; each writes one key after the other.
 const WRITERS: usize = 8;
 /// Longest time without an acknowledged write. For a debug build, it only shows that leadership was handed over:
@@ -127,7 +125,7 @@ impl Tale {
 
 #[test]
 fn a_leader_that_stops_is_not_missed() -> Result<()> {
-    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     let caller = Caller::new(&cluster.endpoints())?;
     for round in 1..=3 {
         let leader = caller.leader()?;
@@ -145,7 +143,7 @@ fn a_leader_that_stops_is_not_missed() -> Result<()> {
 
 #[test]
 fn members_are_restarted_in_turn_and_nobody_notices() -> Result<()> {
-    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.leader()?;
     let writers = Writers::start(cluster.endpoints());
@@ -163,7 +161,7 @@ fn members_are_restarted_in_turn_and_nobody_notices() -> Result<()> {
 /// The command that kvctl runs for a member asks this test to restart it.
 #[test]
 fn kvctl_restarts_the_leader_last() -> Result<()> {
-    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     let caller = Caller::new(&cluster.endpoints())?;
     let leader = format!("m{}", caller.leader()?);
     let writers = Writers::start(cluster.endpoints());

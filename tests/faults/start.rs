@@ -7,54 +7,17 @@ use std::net::TcpListener;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::has_means;
 use kvd_tests::fault::refusal::{Refusal, picture};
-use tempfile::TempDir;
 
-use crate::away::metric;
+use crate::away::{forget_log, write_until};
 
 /// A user without rights.
 const NOBODY: u32 = 65534;
-/// Time limit for a few checkpoints on a busy disk.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// A file system in memory.
-const MEMORY: &str = "/dev/shm";
-/// Free bytes that it must have, because each member reserves space and several tests run at once.
-const MEMORY_BYTES_MIN: u64 = 6 << 30;
-
-/// Three members for a test that measures pauses or needs a steady leader. Their data is in memory if it fits, because
-/// one sync of a shared disk can take longer than an election. The caller keeps the folder while the members run.
-pub(crate) fn three_in_memory(flags: &[String]) -> anyhow::Result<(TempDir, Cluster)> {
-    let free = rustix::fs::statvfs(MEMORY).map_or(0, |space| space.f_bavail * space.f_frsize);
-    let parent = if free < MEMORY_BYTES_MIN { std::env::temp_dir() } else { PathBuf::from(MEMORY) };
-    let folder = tempfile::Builder::new().prefix("kvd-test-").tempdir_in(parent)?;
-    let folders: [PathBuf; 3] = std::array::from_fn(|_| folder.path().to_owned());
-    let cluster = Cluster::start_in(&Program::kvd()?, &folders, flags)?;
-    Ok((folder, cluster))
-}
-
-/// Writes until a member has three more checkpoints. The first contains all earlier writes. After the second, a member
-/// with a short log purges it. The writes for the third make that purge durable.
-pub(crate) fn pass_checkpoints(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
-    let endpoint = cluster.members()[at].client_url();
-    let caller = Caller::new(&[endpoint.to_owned()])?;
-    let deadline = Instant::now() + PATIENCE;
-    for _ in 0..3 {
-        caller.put("later", "a little")?;
-        let applied = metric(endpoint, "etcd_server_proposals_applied_total")?;
-        ensure!(applied.is_some(), "the member does not answer");
-        while metric(endpoint, "kvd_checkpoint_index")? < applied {
-            ensure!(Instant::now() < deadline, "no checkpoint of entry {applied:?}");
-            caller.put("later", "a little")?;
-        }
-    }
-    Ok(())
-}
 
 /// A cluster of one member with some data.
 pub(crate) fn one() -> anyhow::Result<Cluster> {
@@ -365,7 +328,7 @@ fn a_deleted_log_is_refused() -> anyhow::Result<()> {
 #[test]
 fn a_broken_state_without_peers_is_refused() -> anyhow::Result<()> {
     let mut cluster = one()?;
-    pass_checkpoints(&cluster, 0)?;
+    forget_log(cluster.members()[0].client_url())?;
     cluster.member(0).kill()?;
     damage_states(cluster.members()[0].data_dir())?;
     let texts = ["checkpoint", "no peer", "restore"];
@@ -382,7 +345,7 @@ fn a_broken_state_without_peers_is_refused() -> anyhow::Result<()> {
 #[test]
 fn a_broken_state_is_made_anew_from_a_whole_log() -> anyhow::Result<()> {
     let mut cluster = one_with(&["--snapshot-count=10"])?;
-    pass_checkpoints(&cluster, 0)?;
+    write_until(cluster.members()[0].client_url(), "kvd_checkpoint_index")?;
     cluster.member(0).kill()?;
     damage_states(cluster.members()[0].data_dir())?;
     cluster.member(0).restart()?;
@@ -401,7 +364,7 @@ fn a_broken_state_heals_from_a_peer() -> anyhow::Result<()> {
     for number in 0..50 {
         caller.put(&format!("k{number}"), vec![b'v'; 5_000])?;
     }
-    pass_checkpoints(&cluster, 1)?;
+    forget_log(cluster.members()[1].client_url())?;
     cluster.member(1).kill()?;
     damage_states(cluster.members()[1].data_dir())?;
     cluster.member(1).restart()?;

@@ -4,11 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use kvd_proto::etcdserverpb::MoveLeaderRequest;
-use kvd_tests::cluster::process::Cluster;
+use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
-use tempfile::TempDir;
-
-use crate::start::three_in_memory;
 
 /// Milliseconds that members wait for a silent leader.
 const ELECTION_MS: u64 = 10_000;
@@ -16,15 +13,15 @@ const ELECTION_MS: u64 = 10_000;
 /// Less than this means that members did not wait for the timeout.
 const SOON: Duration = Duration::from_millis(ELECTION_MS / 2);
 
-fn patient_cluster() -> Result<(TempDir, Cluster)> {
+fn patient_cluster() -> Result<Cluster> {
     let flags =
         ["--heartbeat-interval=400".to_owned(), format!("--election-timeout={ELECTION_MS}")];
-    three_in_memory(&flags)
+    Cluster::start_in_memory(&Program::kvd()?, 3, &flags)
 }
 
 #[test]
 fn a_killed_leader_is_followed_long_before_an_election_timeout() -> Result<()> {
-    let (_folder, mut cluster) = patient_cluster()?;
+    let mut cluster = patient_cluster()?;
     let caller = Caller::new(&cluster.endpoints())?;
     for round in 0..6 {
         caller.put("k", format!("before {round}"))?;
@@ -42,7 +39,7 @@ fn a_killed_leader_is_followed_long_before_an_election_timeout() -> Result<()> {
 
 #[test]
 fn a_leader_that_hangs_is_waited_for() -> Result<()> {
-    let (_folder, cluster) = patient_cluster()?;
+    let cluster = patient_cluster()?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.put("k", "before")?;
     let leader = caller.leader()?;
@@ -61,7 +58,7 @@ fn a_leader_that_hangs_is_waited_for() -> Result<()> {
 /// A member that stands still for a while looks to its leader like one with a slow disk.
 #[test]
 fn leadership_moves_to_a_slow_member_while_writes_go_on() -> Result<()> {
-    let (_folder, cluster) = patient_cluster()?;
+    let cluster = patient_cluster()?;
     let caller = Caller::new(&cluster.endpoints())?;
     caller.put("k", "before")?;
     let leader = caller.leader()?;
@@ -93,7 +90,7 @@ fn leadership_moves_to_a_slow_member_while_writes_go_on() -> Result<()> {
 #[test]
 fn a_member_that_avoids_leadership_gives_it_away() -> Result<()> {
     const SMALL: usize = 2;
-    let (_folder, mut cluster) = three_in_memory(&[])?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
     let caller = Caller::new(&cluster.endpoints())?;
     cluster.member(SMALL).kill()?;
     cluster.member(SMALL).arguments_mut().push("--avoid-leadership".to_owned());

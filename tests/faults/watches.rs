@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::away::{metric, sent_bytes};
+use crate::away::{forget_log, metric, sent_bytes};
 use crate::join::Kvctl;
 
 /// How long anything may take on a busy machine.
@@ -287,7 +287,6 @@ fn watches_outlive_the_snapshot_of_their_member() -> anyhow::Result<()> {
         others.remove(follower);
         let elsewhere = Caller::new(&others)?;
         let mut expected = Vec::new();
-        // Enough entries that the old log is dropped.
         for number in 0..3000 {
             expected.push(elsewhere.put("k", format!("{number}"))?);
         }
@@ -296,6 +295,7 @@ fn watches_outlive_the_snapshot_of_their_member() -> anyhow::Result<()> {
             let request = CompactionRequest { revision: last, physical: false };
             elsewhere.run(|client| async move { client.compact(request).await })?;
         }
+        others.iter().try_for_each(|other| forget_log(other))?;
         cluster.members()[follower].resume()?;
         let seen = runtime.block_on(until(&mut stream, last))?;
         let sent = sent_bytes(&cluster)? - before;

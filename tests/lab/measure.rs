@@ -4,7 +4,7 @@ use std::env;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::fs::statvfs;
+use kvd_tests::cluster::process::memory_folder;
 use tempfile::TempDir;
 
 /// Names how often each fault is repeated.
@@ -16,11 +16,9 @@ pub(crate) fn runs() -> Result<usize> {
     runs.parse().with_context(|| format!("{RUNS}={runs} is not a number"))
 }
 
-/// A folder for the members' data: in memory, if 4 GiB are free there. On a shared disk, one sync can take longer than
-/// a whole failover may.
-pub(crate) fn data_folder() -> std::io::Result<TempDir> {
-    let has_room = statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize >= (4 << 30));
-    if has_room { TempDir::new_in("/dev/shm") } else { TempDir::new() }
+/// A folder for the members' data. Repeated runs give the documented figures, so they use a real disk.
+pub(crate) fn data_folder() -> Result<TempDir> {
+    Ok(if env::var_os(RUNS).is_some() { TempDir::new()? } else { memory_folder()? })
 }
 
 /// The times of one kind of fault.

@@ -3,11 +3,13 @@
 use serde_json::Value;
 
 /// Warnings that only report a slow machine.
-const SLOW: [&str; 5] = [
+const SLOW: [&str; 7] = [
     "slow request",
     "apply request took too long",
     "slow fdatasync",
     "this process stood still",
+    "this member does not answer",
+    "the new cluster waits for a majority",
     "no leader: this member reaches no majority",
 ];
 

@@ -73,10 +73,37 @@ pub struct Cluster {
     _folder: Option<TempDir>,
 }
 
+/// A folder for tests that measure pauses or need one leader throughout: on a shared disk, one sync can take longer than
+/// an election. It is in memory if that has room for the reserves of several clusters, otherwise on the disk.
+pub fn memory_folder() -> std::io::Result<TempDir> {
+    const MEMORY: &str = "/dev/shm";
+    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize >= 6 << 30);
+    let parent = if has_room { PathBuf::from(MEMORY) } else { std::env::temp_dir() };
+    tempfile::Builder::new().prefix("kvd-test-").tempdir_in(parent)
+}
+
 impl Cluster {
     /// Starts `count` members and waits until each serves. `flags` come after the flags that name and connect them.
     pub fn start(program: &Program, count: usize, flags: &[String]) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("kvd-test-").tempdir()?;
+        Self::start_owning(folder, program, count, flags)
+    }
+
+    /// Like [`Self::start`], with the data in a [`memory_folder`].
+    pub fn start_in_memory(
+        program: &Program,
+        count: usize,
+        flags: &[String],
+    ) -> anyhow::Result<Self> {
+        Self::start_owning(memory_folder()?, program, count, flags)
+    }
+
+    fn start_owning(
+        folder: TempDir,
+        program: &Program,
+        count: usize,
+        flags: &[String],
+    ) -> anyhow::Result<Self> {
         let folders: Vec<PathBuf> = (0..count).map(|_| folder.path().to_owned()).collect();
         let mut cluster = Self::start_in(program, &folders, flags)?;
         cluster._folder = Some(folder);

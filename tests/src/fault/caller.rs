@@ -120,6 +120,19 @@ impl Caller {
     /// Checks that all members have the same history: each does a linearizable read, then returns the hash of its
     /// newest revision.
     pub fn ensure_same_hashes(&self) -> anyhow::Result<()> {
+        let mut told = self.hashes()?;
+        while told.windows(2).any(|pair| pair[0] != pair[1]) {
+            // A lease may end, or a write that timed out may be committed, between the answers of two members.
+            let again = self.hashes()?;
+            let same_revision = told.windows(2).all(|pair| pair[0].0 == pair[1].0);
+            ensure!(!same_revision && again != told, "members differ: {told:?}");
+            told = again;
+        }
+        Ok(())
+    }
+
+    /// Each member's revision, compaction mark and hash.
+    fn hashes(&self) -> anyhow::Result<Vec<(i64, i64, u32)>> {
         let mut told = Vec::new();
         for endpoint in &self.endpoints {
             let client = self.client.at(endpoint)?;
@@ -128,8 +141,7 @@ impl Caller {
             let revision = reply.header.context("an answer has a header")?.revision;
             told.push((revision, reply.compact_revision, reply.hash));
         }
-        ensure!(told.windows(2).all(|pair| pair[0] == pair[1]), "members differ: {told:?}");
-        Ok(())
+        Ok(told)
     }
 
     /// Sends one put to one endpoint, once; returns the original status.
