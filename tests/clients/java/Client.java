@@ -4,6 +4,9 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import io.etcd.jetcd.ByteSequence;
 import io.etcd.jetcd.KV;
 import io.etcd.jetcd.KeyValue;
+import io.etcd.jetcd.Watch;
+import io.etcd.jetcd.common.exception.ErrorCode;
+import io.etcd.jetcd.common.exception.EtcdException;
 import io.etcd.jetcd.lease.LeaseKeepAliveResponse;
 import io.etcd.jetcd.options.PutOption;
 import io.etcd.jetcd.options.WatchOption;
@@ -17,6 +20,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicLong;
 
 /**
  * A service that uses jetcd. What it does and prints is described in tests/compat/clients.rs, as
@@ -58,11 +62,7 @@ public class Client {
       var lock = client.getLockClient().lock(name, lease.getID()).get(PATIENCE, SECONDS).getKey();
 
       var events = new LinkedBlockingQueue<KeyValue>();
-      var after = lease.getHeader().getRevision() + 1;
-      var numbers = WatchOption.builder().isPrefix(true).withRevision(after).build();
-      // After an error, the library resumes the watch by itself.
-      client.getWatchClient().watch(bytes("numbers/"), numbers,
-          response -> response.getEvents().forEach(event -> events.add(event.getKeyValue())));
+      watchNumbers(client.getWatchClient(), lease.getHeader().getRevision(), events);
 
       String puts = putNumbers(kv, events);
       // If the lease still exists after this time, it was renewed after the failover.
@@ -75,6 +75,27 @@ public class Client {
       client.getLockClient().unlock(lock).get(PATIENCE, SECONDS);
       System.out.println(puts);
     }
+  }
+
+  /**
+   * Watches the changes after a revision. The library resumes a watch by itself, except if gRPC
+   * reports the lost connection as "channel closed". That happens now and then, with etcd too.
+   */
+  private static void watchNumbers(Watch watch, long after, BlockingQueue<KeyValue> events) {
+    var seen = new AtomicLong(after);
+    var numbers = WatchOption.builder().isPrefix(true).withRevision(after + 1).build();
+    watch.watch(bytes("numbers/"), numbers, response -> {
+      for (var event : response.getEvents()) {
+        seen.set(event.getKeyValue().getModRevision());
+        events.add(event.getKeyValue());
+      }
+    }, error -> {
+      System.out.println("watch: " + error);
+      var isUnknown = ((EtcdException) error).getErrorCode() == ErrorCode.UNKNOWN;
+      if (isUnknown && "channel closed".equals(error.getMessage())) {
+        watchNumbers(watch, seen.get(), events);
+      }
+    });
   }
 
   /** Writes 1, 2, 3, … until standard input is closed. Then checks that the watch saw each. */
