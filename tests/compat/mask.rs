@@ -52,7 +52,7 @@ impl Mask {
         line = number_after(&line, "\"RaftTerm\" : ");
         if command.starts_with("endpoint status") {
             // A size below 10 kB has a decimal place.
-line = numbers(&line).replace("#.# kB", "# kB").replace("true", "false");
+            line = numbers(&line).replace("#.# kB", "# kB").replace("true", "false");
         }
         if command.starts_with("member list") {
             // Members are listed in the order of their ids.
