@@ -15,7 +15,7 @@ use kvd_tests::fault::caller::Caller;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::away::{forget_log, sent_bytes};
+use crate::away::{forget_log, metric, sent_bytes};
 use crate::start::damage_states;
 
 /// Time limit for what usually takes a moment.
@@ -141,7 +141,7 @@ fn an_entry_that_applies_for_longer_than_an_election_deposes_nobody() -> anyhow:
 fn what_waits_to_be_applied_is_bounded() -> anyhow::Result<()> {
     /// Limit for entries that are committed but not applied.
     const GAP: u64 = 5_000;
-    const PUTS: usize = 20_000;
+    const PUTS: usize = 6_000;
     /// Puts that are started before other tasks get their turn.
     const AT_ONCE: usize = 500;
     let cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
@@ -154,8 +154,18 @@ fn what_waits_to_be_applied_is_bounded() -> anyhow::Result<()> {
             let endpoints = endpoints.clone();
             std::thread::spawn(move || delete_all(&Caller::new(&endpoints)?, "many/"))
         };
-        let puts = put_at_once(endpoints[0].clone(), PUTS, AT_ONCE);
-        let Puts { accepted, refused, unknown } = caller.run(|_| puts)?;
+        while !deleting.is_finished() && unapplied(&endpoints[0])? == 0 {}
+        let putting = {
+            let endpoints = endpoints.clone();
+            let puts = put_at_once(endpoints[0].clone(), PUTS, AT_ONCE);
+            std::thread::spawn(move || Caller::new(&endpoints)?.run(|_| puts))
+        };
+        // All of these puts may be admitted before the first is committed, so another one follows when they wait.
+        while !deleting.is_finished() && unapplied(&endpoints[0])? <= GAP {}
+        let late = caller.raw_put(&endpoints[0], "late", Vec::new());
+        let is_late_refused = late.is_err_and(|it| it.message() == "etcdserver: too many requests");
+        let Puts { accepted, refused, unknown } =
+            putting.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
         deleting.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
         eprintln!(
             "{keys} keys deleted by one entry; {accepted} puts accepted, {refused} refused, {unknown} unknown"
@@ -163,15 +173,26 @@ fn what_waits_to_be_applied_is_bounded() -> anyhow::Result<()> {
         let found = caller.all(&endpoints[0], "put/")?.0.len() as u64;
         let expected = accepted..=accepted + unknown;
         ensure!(expected.contains(&found), "{found} puts are there of {expected:?}");
-        if refused > 0 {
-            // Puts that came before the entry, or after it, were accepted.
-            ensure!(accepted >= GAP / 2, "refused after {accepted}");
+        if refused > 0 || is_late_refused {
+            // Puts that timed out behind the entry were admitted too.
+            ensure!(found >= GAP / 2, "refused after {found}");
+            let late = caller.get("late")?;
+            ensure!(!is_late_refused || late.is_none(), "a refused put was applied");
             return Ok(());
         }
         ensure!(keys < 1_000_000, "{accepted} puts were accepted and none refused");
         delete_all(&caller, "put/")?;
+        delete_all(&caller, "late")?;
         keys *= 2;
     }
+}
+
+/// At most the number of entries that are committed but not applied.
+fn unapplied(endpoint: &str) -> anyhow::Result<u64> {
+    let committed =
+        metric(endpoint, "etcd_server_proposals_committed_total")?.context("no answer")?;
+    let applied = metric(endpoint, "etcd_server_proposals_applied_total")?.context("no answer")?;
+    Ok(committed.saturating_sub(applied))
 }
 
 /// The outcomes of many puts.
