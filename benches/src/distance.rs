@@ -4,7 +4,7 @@
 //! latency can be up to one longer.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -22,22 +22,22 @@ const PIECES_MAX: usize = 4096;
 
 /// Relays in front of members; dropping it stops them.
 pub(crate) struct Distance {
-    /// Address at which each member is reached, in the members' order.
-    pub(crate) reached_at: Vec<SocketAddr>,
     _until_dropped: oneshot::Sender<()>,
 }
 
 impl Distance {
-    /// Puts a relay with this latency in front of each address.
-    pub(crate) fn put(members: &[SocketAddr], way: Duration) -> Result<Self> {
+    /// Puts a relay with this latency in front of each member, at the address in the same position.
+    pub(crate) fn put(
+        addresses: &[SocketAddr],
+        members: &[SocketAddr],
+        way: Duration,
+    ) -> Result<Self> {
         let mut relays = Vec::new();
-        for member in members {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        for (address, member) in addresses.iter().zip(members) {
+            let listener = TcpListener::bind(address)?;
             listener.set_nonblocking(true)?;
             relays.push((listener, *member));
         }
-        let reached_at = relays.iter().map(|(listener, _)| listener.local_addr());
-        let reached_at = reached_at.collect::<io::Result<_>>()?;
         let (until_dropped, dropped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         // A separate thread, because a busy load generator must not add latency.
@@ -50,7 +50,7 @@ impl Distance {
             });
         };
         std::thread::Builder::new().name("distance".to_owned()).spawn(run).context("a thread")?;
-        Ok(Self { reached_at, _until_dropped: until_dropped })
+        Ok(Self { _until_dropped: until_dropped })
     }
 }
 
@@ -97,10 +97,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_takes_both_ways() {
-        let member = net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let member = net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let way = Duration::from_millis(20);
-        let distance = Distance::put(&[member.local_addr().unwrap()], way).unwrap();
-        let mut asker = TcpStream::connect(distance.reached_at[0]).await.unwrap();
+        let relays = kvd_cluster::free_addresses(1).unwrap();
+        let _distance = Distance::put(&relays, &[member.local_addr().unwrap()], way).unwrap();
+        let mut asker = TcpStream::connect(relays[0]).await.unwrap();
         let (mut asked, _) = member.accept().await.unwrap();
         let begun = Instant::now();
         let mut letter = [0; 4];

@@ -22,9 +22,22 @@ use kvd_proto::etcdserverpb::{
     ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnRequest,
     TxnResponse,
 };
+use kvd_proto::mvccpb::KeyValue;
 use serde::Serialize;
 use tokio_stream::Empty;
 use tonic::{Request, Response, Status};
+
+use crate::workload::{RANGE_KEYS, Workload, key, value_pool};
+
+/// The workloads that the server has answers for.
+pub(crate) const WORKLOADS: [Workload; 6] = [
+    Workload::Put,
+    Workload::Get,
+    Workload::GetSerializable,
+    Workload::Mixed,
+    Workload::Range,
+    Workload::Txn,
+];
 
 /// Bytes of one write before a sync: about a log entry with a value of 256 bytes.
 const ENTRY_BYTES: usize = 300;
@@ -33,10 +46,20 @@ const ENTRY_BYTES: usize = 300;
 const FILE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Serves until it is killed.
-pub(crate) async fn serve(listen: SocketAddr) -> Result<()> {
+pub(crate) async fn serve(listen: SocketAddr, value_bytes: usize) -> Result<()> {
+    let value = value_pool(value_bytes).slice(..value_bytes);
+    let kv = |number| KeyValue {
+        key: key(number),
+        value: value.clone(),
+        create_revision: 100,
+        mod_revision: 100,
+        version: 1,
+        lease: 0,
+    };
+    let floor = Floor { kvs: (0..RANGE_KEYS).map(kv).collect() };
     let server = tonic::transport::Server::builder()
-        .add_service(KvServer::new(Floor))
-        .add_service(MaintenanceServer::new(Floor));
+        .add_service(KvServer::new(floor.clone()))
+        .add_service(MaintenanceServer::new(floor));
     Ok(server.serve(listen).await?)
 }
 
@@ -102,7 +125,11 @@ fn prewritten_file(folder: &Path) -> Result<File> {
 }
 
 /// The server that does nothing.
-struct Floor;
+#[derive(Clone)]
+struct Floor {
+    /// The answer to every range; the first one is the answer to every get.
+    kvs: Vec<KeyValue>,
+}
 
 impl Floor {
     /// A header of the usual size, for every answer.
@@ -116,15 +143,17 @@ impl Floor {
 type Answer<T> = Result<Response<T>, Status>;
 
 fn not_measured<T>() -> Answer<T> {
-    Err(Status::unimplemented("the floor server answers puts only"))
+    Err(Status::unimplemented("the floor server answers puts, reads and transactions only"))
 }
 
 #[tonic::async_trait]
 impl Kv for Floor {
     type RangeStreamStream = Empty<Result<RangeStreamResponse, Status>>;
 
-    async fn range(&self, _request: Request<RangeRequest>) -> Answer<RangeResponse> {
-        Ok(Response::new(RangeResponse { header: Self::header(), ..Default::default() }))
+    async fn range(&self, request: Request<RangeRequest>) -> Answer<RangeResponse> {
+        let kvs = if request.get_ref().range_end.is_empty() { &self.kvs[..1] } else { &self.kvs };
+        let (kvs, count) = (kvs.to_vec(), i64::try_from(kvs.len()).unwrap_or_default());
+        Ok(Response::new(RangeResponse { header: Self::header(), kvs, count, more: false }))
     }
 
     async fn range_stream(
@@ -146,7 +175,11 @@ impl Kv for Floor {
     }
 
     async fn txn(&self, _request: Request<TxnRequest>) -> Answer<TxnResponse> {
-        not_measured()
+        Ok(Response::new(TxnResponse {
+            header: Self::header(),
+            succeeded: true,
+            responses: Vec::new(),
+        }))
     }
 
     async fn compact(&self, _request: Request<CompactionRequest>) -> Answer<CompactionResponse> {

@@ -95,12 +95,15 @@ enum Command {
     Kube(kube::KubeArguments),
     /// Table of figures for the project's README, from the results in the repository.
     Summary(summary::SummaryArguments),
-    /// Answers every put at once; `run` starts it to measure the floor.
+    /// Answers every request at once; `run` starts it to measure the floor.
     #[command(hide = true)]
     FloorServer {
         /// Loopback address to listen on.
         #[arg(long)]
         listen: SocketAddr,
+        /// Bytes of the values that reads return.
+        #[arg(long, default_value_t = 256)]
+        value_bytes: usize,
     },
 }
 
@@ -178,6 +181,8 @@ async fn execute(command: Command) -> Result<()> {
         Command::Ceilings(arguments) => Box::pin(ceilings::run(arguments)).await,
         Command::Kube(arguments) => Box::pin(kube::run(arguments)).await,
         Command::Summary(arguments) => summary::summarize(&arguments),
-        Command::FloorServer { listen } => floor::serve(listen).await.context("the floor server"),
+        Command::FloorServer { listen, value_bytes } => {
+            floor::serve(listen, value_bytes).await.context("the floor server")
+        }
     }
 }

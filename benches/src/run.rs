@@ -11,7 +11,7 @@ use clap::Args;
 use crate::Common;
 use crate::bulk::fill;
 use crate::drive::{ClientKind, Load, drive};
-use crate::floor::measure_sync;
+use crate::floor::{self, measure_sync};
 use crate::report::{Report, Round, run_table, say};
 use crate::target::Target;
 use crate::workload::Workload;
@@ -83,11 +83,11 @@ pub(crate) async fn run(arguments: RunArguments) -> Result<()> {
     report.publish(&arguments.common.results, &run_table(&report.rows))
 }
 
-/// The targets of a round. The floor supports puts only.
+/// The targets of a round.
 fn turn(arguments: &RunArguments, workload: Workload) -> Result<Vec<Target>> {
     let mut targets = arguments.common.targets.clone();
-    if !arguments.no_floor && workload == Workload::Put {
-        targets.push(Target::floor()?);
+    if !arguments.no_floor && floor::WORKLOADS.contains(&workload) {
+        targets.push(Target::floor(arguments.value_bytes)?);
     }
     Ok(targets)
 }

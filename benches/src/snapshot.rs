@@ -164,6 +164,9 @@ fn snapshot_table(rows: &[Round]) -> String {
             Column::compared("saving p99", 2, |row| row.saving.p99_micros as f64 / 1e3),
             Column::compared("saving p99.9", 2, |row| row.saving.p999_micros as f64 / 1e3),
             Column::plain("saving max", 2, |row| row.saving.max_micros as f64 / 1e3),
+            Column::plain("saving ÷ quiet p99", 2, |row| {
+                row.saving.p99_micros as f64 / row.quiet.p99_micros.max(1) as f64
+            }),
             Column::plain("saving ÷ quiet p99.9", 2, |row| row.p999_ratio),
             Column::compared("snapshots MB/s", 0, |row| row.bytes_per_second / 1e6),
             Column::plain("errors", 0, |row| row.errors as f64),

@@ -50,7 +50,7 @@ enum Kind {
     /// The same, with authentication on: the load comes from a user with many roles.
     GuardedStore,
     /// kvbench's own server, which answers without doing anything.
-    Floor,
+    Floor { value_bytes: usize },
 }
 
 impl Target {
@@ -60,9 +60,9 @@ impl Target {
     }
 
     /// The floor server, which answers without doing anything.
-    pub(crate) fn floor() -> Result<Self> {
+    pub(crate) fn floor(value_bytes: usize) -> Result<Self> {
         let program = std::env::current_exe().context("the path of kvbench")?;
-        Ok(Self { name: "floor".to_owned(), program, kind: Kind::Floor })
+        Ok(Self { name: "floor".to_owned(), program, kind: Kind::Floor { value_bytes } })
     }
 }
 
@@ -110,7 +110,9 @@ impl Cluster {
             Kind::Store | Kind::EncryptedStore | Kind::GuardedStore => {
                 store_members(target, count, apart, folder.path(), flags)?
             }
-            Kind::Floor => (vec![floor_member(target, folder.path())?], None),
+            Kind::Floor { value_bytes } => {
+                (vec![floor_member(target, value_bytes, folder.path())?], None)
+            }
         };
         let program = target.program.clone();
         let mut cluster = Self { program, members, token: None, folder, _distance: distance };
@@ -279,10 +281,11 @@ fn store_members(
     folder: &Path,
     flags: &[String],
 ) -> Result<(Vec<Member>, Option<Distance>)> {
-    let addresses = free_addresses(count * 2)?;
-    let (clients, peers) = addresses.split_at(count);
-    let distance = (!apart.is_zero()).then(|| Distance::put(peers, apart)).transpose()?;
-    let reached_at = distance.as_ref().map_or(peers, |distance| &distance.reached_at);
+    let addresses = free_addresses(count * 3)?;
+    let (clients, others) = addresses.split_at(count);
+    let (peers, relays) = others.split_at(count);
+    let distance = (!apart.is_zero()).then(|| Distance::put(relays, peers, apart)).transpose()?;
+    let reached_at = if distance.is_some() { relays } else { peers };
     let is_encrypted = target.kind == Kind::EncryptedStore;
     let certificates = if is_encrypted { encryption::flags(folder)? } else { Vec::new() };
     let scheme = if is_encrypted { "https" } else { "http" };
@@ -303,10 +306,14 @@ fn store_members(
     Ok((start_cluster((0..count).map(plan).collect())?, distance))
 }
 
-fn floor_member(target: &Target, folder: &Path) -> Result<Member> {
+fn floor_member(target: &Target, value_bytes: usize, folder: &Path) -> Result<Member> {
     let address = free_addresses(1)?[0];
     let mut plan = plan(&target.program, "floor", folder, "http", address, address);
-    plan.arguments = vec!["floor-server".to_owned(), format!("--listen={address}")];
+    plan.arguments = vec![
+        "floor-server".to_owned(),
+        format!("--listen={address}"),
+        format!("--value-bytes={value_bytes}"),
+    ];
     plan.start()
 }
 

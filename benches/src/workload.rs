@@ -22,7 +22,7 @@ use crate::connection::Connection;
 use crate::ranges::Ranges;
 
 /// Keys per range request: a page of a Kubernetes list.
-const RANGE_KEYS: u64 = 500;
+pub(crate) const RANGE_KEYS: u64 = 500;
 
 /// Keys that each client updates by transactions, not shared with others.
 const TXN_KEYS: u64 = 16;

@@ -68,6 +68,20 @@ fn the_floor_is_measured_for_every_number_of_clients_and_leaves_nothing() {
 }
 
 #[test]
+fn the_floor_answers_reads_and_transactions() {
+    let folder = in_memory();
+    let workloads = "--workload=get,get-serializable,mixed,range,txn";
+    let arguments = ["run", workloads, "--keys=500", "--clients=1", "--seconds=0.5", "--rounds=1"];
+    let report = report(folder.path(), &arguments);
+    let rows = report["rows"].as_array().unwrap();
+    assert_eq!(rows.len(), 5);
+    for row in rows {
+        assert!(row["operations"].as_u64().unwrap() > 0, "{row}");
+        assert_eq!(row["errors"], 0, "{row}");
+    }
+}
+
+#[test]
 fn every_workload_succeeds_on_a_real_etcd() {
     let Some(etcd) = etcd() else { return };
     let folder = in_memory();

@@ -1,16 +1,22 @@
-//! Encodes messages like tonic's own codec, but reserves room for the whole message first. Otherwise, the buffer would
-//! grow repeatedly for a range of many keys, and be copied each time.
+//! Like tonic's own codec, but with buffers that fit their messages. tonic's buffers start at 8 KiB, which is slow to
+//! allocate for each small call, and they are copied repeatedly while they grow for a range of many keys.
 
 use std::marker::PhantomData;
 
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
+
+/// Bytes of a new buffer: enough for a read, and for the answer to a write.
+const FIRST_BYTES: usize = 128;
+
+/// Messages of a stream are sent together up to this size, as in tonic.
+const TOGETHER_BYTES: usize = 32 << 10;
 
 /// The codec of all services.
 #[derive(Clone, Debug)]
-pub(crate) struct Codec<T, U>(PhantomData<(T, U)>);
+pub struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Codec<T, U> {
     fn default() -> Self {
@@ -33,13 +39,13 @@ where
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstDecoder::default()
+        ProstDecoder::new(BufferSettings::new(FIRST_BYTES, TOGETHER_BYTES))
     }
 }
 
 /// Encodes into a buffer that never has to grow.
 #[derive(Clone, Debug)]
-pub(crate) struct Roomy<T>(PhantomData<T>);
+pub struct Roomy<T>(PhantomData<T>);
 
 impl<T: Message> Encoder for Roomy<T> {
     type Item = T;
@@ -48,5 +54,9 @@ impl<T: Message> Encoder for Roomy<T> {
     fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         buffer.reserve(message.encoded_len());
         message.encode(buffer).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(FIRST_BYTES, TOGETHER_BYTES)
     }
 }

@@ -52,6 +52,8 @@ wire! {
 /// names.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+pub use codec::Codec;
+
 /// The codec's decoder and buffers, for services that are written by hand.
 pub use tonic_prost::{ProstCodec, ProstDecoder};
 

@@ -116,7 +116,7 @@ impl KeepAlive {
 /// The leader dies during a lease: the next leader uses the remaining time, not the whole time to live.
 #[test]
 fn what_is_left_of_a_lease_survives_its_leader() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     let leader = caller.leader()?;

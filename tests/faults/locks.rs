@@ -19,7 +19,7 @@ const TTL_SECONDS: i64 = 600;
 /// the lock was taken. It gets the lock when it is free, and not before.
 #[test]
 fn who_waits_keeps_its_place_when_the_leader_dies() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     let leader = caller.leader()?;

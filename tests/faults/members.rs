@@ -21,6 +21,11 @@ pub(crate) fn steady() -> Vec<String> {
     vec!["--election-timeout=5000".to_owned()]
 }
 
+/// Flags with which members serve clients as on a large machine.
+pub(crate) fn many_threads() -> Vec<String> {
+    vec!["--client-threads=3".to_owned()]
+}
+
 fn shape(prefix: &str) -> Shape {
     Shape { prefix: prefix.to_owned(), writers: 4, value_bytes: 200 }
 }

@@ -11,7 +11,7 @@ const READS: u64 = 1_000;
 /// With three members, the follower and the leader are a majority, so the read need not wait for the third.
 #[test]
 fn a_follower_and_the_leader_are_enough_for_a_read() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     caller.put("a", "b")?;

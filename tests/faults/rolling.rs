@@ -125,7 +125,8 @@ impl Tale {
 
 #[test]
 fn a_leader_that_stops_is_not_missed() -> Result<()> {
-    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
+    let mut cluster =
+        Cluster::start_in_memory(&Program::kvd()?, 3, &crate::members::many_threads())?;
     let caller = Caller::new(&cluster.endpoints())?;
     for round in 1..=3 {
         let leader = caller.leader()?;

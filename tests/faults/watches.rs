@@ -229,7 +229,7 @@ fn a_request_that_is_too_large_ends_the_stream() -> anyhow::Result<()> {
 /// A stream that requires a leader ends with an error if there is none; the others continue once there is one again.
 #[test]
 fn a_stream_ends_without_a_leader_if_it_asked_for_one() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
     let endpoint = cluster.endpoints()[0].clone();
     let caller = Caller::new(&cluster.endpoints())?;
     let runtime = runtime()?;
@@ -343,7 +343,7 @@ async fn until(stream: &mut Stream, last: i64) -> anyhow::Result<Seen> {
 /// `kvctl watch` knows all members, so it continues at another one and misses nothing.
 #[test]
 fn a_watch_of_kvctl_outlives_every_member() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
     let caller = Caller::new(&cluster.endpoints())?;
     let mut kvctl =
         Kvctl::start(&["--endpoints", &cluster.endpoints().join(","), "watch", "a", "--rev", "1"])?;

@@ -154,6 +154,8 @@ pub struct Config {
 /// How connections of clients are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connections {
+    /// Number of threads that serve them; 0 if the number of processors decides.
+    pub threads: u8,
     /// Maximum number of concurrent requests per connection.
     pub concurrent_streams_max: u32,
     /// Time after which an idle connection is pinged; `None` for never.

@@ -93,6 +93,7 @@ pub(crate) fn config(
 
 fn connections(given: &Given) -> Result<Connections, ConfigError> {
     Ok(Connections {
+        threads: number(given, "client-threads")?,
         concurrent_streams_max: number(given, "max-concurrent-streams")?,
         keepalive_interval: limit(given, "grpc-keepalive-interval")?,
         keepalive_timeout: duration(given, "grpc-keepalive-timeout")?,

@@ -322,6 +322,12 @@ pub(crate) const SERVED: &[Flag] = &[
         "Maximum number of concurrent requests per connection.",
     ),
     served(
+        "client-threads",
+        Kind::Uint,
+        "0",
+        "Threads that serve the connections of clients; 0 for one per four processors, up to eight.",
+    ),
+    served(
         "avoid-leadership",
         Kind::Bool,
         "false",

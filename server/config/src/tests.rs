@@ -365,6 +365,7 @@ fn comparisons_of_the_data_may_be_asked_for() {
 fn numbers_keep_to_their_range() {
     assert_eq!(config("--quota-backend-bytes -1").quota_bytes, -1);
     usage_error("--max-concurrent-streams 4294967296");
+    usage_error("--client-threads 256");
     usage_error("--snapshot-count -1");
     assert!(invalid("--max-learners 0").contains("greater than 0"));
     assert_eq!(config("--grpc-keepalive-interval 0s").connections.keepalive_interval, None);

@@ -54,8 +54,8 @@ pub trait Listen: Send + 'static {
 
 /// A connection that another process opened.
 pub struct Accepted {
-    /// The connection.
-    pub io: BoxIo,
+    /// Returns the connection. The runtime that calls this then watches its socket.
+    pub open: Box<dyn FnOnce() -> io::Result<BoxIo> + Send>,
     /// Where it comes from; `None` for a Unix socket.
     pub from: Option<SocketAddr>,
 }
@@ -157,7 +157,9 @@ impl Listen for TcpListen {
                 let (stream, address) = self.listener.accept().await?;
                 if self.is_allowed(address.ip()) {
                     stream.set_nodelay(true)?;
-                    return Ok(Accepted { io: Box::new(stream), from: Some(address) });
+                    let stream = stream.into_std()?;
+                    let open = || Ok(Box::new(TcpStream::from_std(stream)?) as BoxIo);
+                    return Ok(Accepted { open: Box::new(open), from: Some(address) });
                 }
                 tracing::debug!(%address, "connection refused: the address is not in --client-networks");
             }
@@ -192,7 +194,9 @@ impl Listen for UnixListen {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let (stream, _address) = self.listener.accept().await?;
-            Ok(Accepted { io: Box::new(stream), from: None })
+            let stream = stream.into_std()?;
+            let open = || Ok(Box::new(UnixStream::from_std(stream)?) as BoxIo);
+            Ok(Accepted { open: Box::new(open), from: None })
         })
     }
 }

@@ -1,13 +1,11 @@
 //! Sockets and connections. A port serves both HTTP/1.1 and HTTP/2, distinguished by the first bytes, with or without
 //! TLS, and with limits on the resources of each connection.
 //!
-//! Connections come from a [`Listen`], so those of the simulator take the same path as TCP. The services are given as a
-//! router.
+//! Connections come from a [`Listen`], so those of the simulator take the same path as TCP.
 
 mod age;
 mod authority;
 mod begun;
-mod client;
 mod farewell;
 mod gathered;
 mod guard;
@@ -16,17 +14,17 @@ mod lenient;
 pub(crate) mod limits;
 mod origin;
 mod refusals;
+mod services;
+mod threads;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use futures_util::FutureExt as _;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use kvd_config::{Scheme, Url};
 use kvd_member::net::{Accepted, Listen, Net, listen_unix};
 use kvd_member::shutdown::Shutdown;
@@ -36,10 +34,12 @@ use tokio::task::JoinSet;
 
 pub use self::age::Age;
 use self::begun::{Begun, HTTP2_PREFACE, Speech};
-use self::client::Introducing;
 use self::gathered::gathering;
 pub use self::guard::{Endpoint, Guard};
 use self::lenient::Lenient;
+use self::services::Introducing;
+pub use self::services::{Answer, Services};
+pub(crate) use self::threads::{ConnectionThreads, tick};
 use crate::listen::limits::{
     ACCEPT_BACKOFF, CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, DESCRIPTOR_RESERVE, DRAIN_DEADLINE,
     HEAD_BYTES_MAX, HEADERS_MAX, LAST_REQUEST_DEADLINE, METADATA_BYTES_MAX, STREAMS_RESET_MAX,
@@ -109,6 +109,7 @@ impl ConnectionLimits {
 pub struct Port {
     listener: Box<dyn Listen>,
     guard: Guard,
+    threads: ConnectionThreads,
 }
 
 impl Port {
@@ -120,29 +121,40 @@ impl Port {
             Scheme::Unix | Scheme::Unixs => listen_unix(Path::new(&url.host)).await,
         };
         let listener = listening.map_err(|error| BindError::Address { url: url.clone(), error })?;
-        Ok(Self { listener, guard })
+        Ok(Self { listener, guard, threads: ConnectionThreads::default() })
+    }
+
+    /// Has these threads serve the port's connections.
+    pub(crate) fn on(self, threads: &ConnectionThreads) -> Self {
+        Self { threads: threads.clone(), ..self }
     }
 }
 
 /// Serves connections until the member stops. Then it ends every connection, and waits for running requests as long as
 /// the limits allow.
-pub async fn serve(port: Port, router: Router, shutdown: Shutdown, limits: ConnectionLimits) {
-    serve_each(port, Box::new(move || router.clone()), shutdown, limits).await;
+pub async fn serve(
+    port: Port,
+    services: impl Into<Services>,
+    shutdown: Shutdown,
+    limits: ConnectionLimits,
+) {
+    let services = services.into();
+    serve_each(port, Box::new(move || services.clone()), shutdown, limits).await;
 }
 
 /// Makes the services of one connection.
-type Routers = Box<dyn Fn() -> Router + Send>;
+type MakeServices = Box<dyn Fn() -> Services + Send>;
 
 /// The same for services that keep a state for each connection.
 pub(crate) async fn serve_each(
     port: Port,
-    routers: Routers,
+    make_services: MakeServices,
     shutdown: Shutdown,
     limits: ConnectionLimits,
 ) {
-    let Port { listener: mut incoming, guard } = port;
+    let Port { listener: mut incoming, guard, threads } = port;
     let drain_deadline = limits.drain_deadline;
-    let mut served = Served::new(routers, guard, limits);
+    let mut served = Served::new(make_services, guard, threads, limits);
     loop {
         let accepted = tokio::select! {
             () = shutdown.begun() => break,
@@ -179,8 +191,9 @@ pub(crate) async fn serve_each(
 
 /// The connections of one port.
 struct Served {
-    routers: Routers,
+    make_services: MakeServices,
     guard: Guard,
+    threads: ConnectionThreads,
     limits: ConnectionLimits,
     free: Arc<Semaphore>,
     /// Begins when the port is closed and connections must end.
@@ -191,10 +204,15 @@ struct Served {
 }
 
 impl Served {
-    fn new(routers: Routers, guard: Guard, limits: ConnectionLimits) -> Self {
+    fn new(
+        make_services: MakeServices,
+        guard: Guard,
+        threads: ConnectionThreads,
+        limits: ConnectionLimits,
+    ) -> Self {
         let free = Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS)));
         let (closed, connections) = (Shutdown::new(), JoinSet::new());
-        Self { routers, guard, limits, free, closed, connections, was_full: false }
+        Self { make_services, guard, threads, limits, free, closed, connections, was_full: false }
     }
 
     fn admit(&mut self, accepted: Accepted) {
@@ -209,9 +227,10 @@ impl Served {
             return;
         };
         self.was_full = false;
-        let (router, guard) = ((self.routers)(), self.guard.clone());
+        let (services, guard) = ((self.make_services)(), self.guard.clone());
         let (closed, limits) = (self.closed.clone(), self.limits.clone());
-        self.connections.spawn(connection(accepted, permit, guard, router, closed, limits));
+        let served = connection(accepted, permit, guard, services, closed, limits);
+        self.threads.spawn(&mut self.connections, served);
     }
 }
 
@@ -220,31 +239,40 @@ async fn connection(
     accepted: Accepted,
     permit: OwnedSemaphorePermit,
     guard: Guard,
-    router: Router,
+    services: Services,
     shutdown: Shutdown,
     limits: ConnectionLimits,
 ) {
+    let io = match (accepted.open)() {
+        Ok(io) => io,
+        Err(error) => return tracing::warn!(%error, "accept failed"),
+    };
     let too_late = async {
         shutdown.begun().await;
         tokio::time::sleep(LAST_REQUEST_DEADLINE).await;
     };
     let admitted = tokio::select! {
         () = too_late => return,
-        admitted = guard.admit(accepted.io, accepted.from, permit) => admitted,
+        admitted = guard.admit(io, accepted.from, permit) => admitted,
     };
     let Some((begun, client)) = admitted else { return };
-    let router = Introducing { router, client: Arc::new(client) };
+    let services = Introducing { services, client: Arc::new(client) };
     let ended = match begun.speech() {
-        Speech::Http2 => http2(begun, router, &shutdown, &limits).await,
+        Speech::Http2 => http2(begun, services, &shutdown, &limits).await,
         // The answer to anything else is that the request is malformed.
-        Speech::Http1 | Speech::Tls => http1(begun, router, &shutdown, limits.age).await,
+        Speech::Http1 | Speech::Tls => http1(begun, services, &shutdown, limits.age).await,
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "connection ended");
     }
 }
 
-async fn http1(io: Begun, router: Introducing, shutdown: &Shutdown, age: Age) -> hyper::Result<()> {
+async fn http1(
+    io: Begun,
+    services: Introducing,
+    shutdown: &Shutdown,
+    age: Age,
+) -> hyper::Result<()> {
     let connection = std::pin::pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
@@ -253,7 +281,7 @@ async fn http1(io: Begun, router: Introducing, shutdown: &Shutdown, age: Age) ->
             .header_read_timeout(None)
             .max_headers(HEADERS_MAX)
             .max_buf_size(HEAD_BYTES_MAX)
-            .serve_connection(TokioIo::new(io), TowerToHyperService::new(router))
+            .serve_connection(TokioIo::new(io), services)
             // A WebSocket begins as a request.
             .with_upgrades()
     );
@@ -262,7 +290,7 @@ async fn http1(io: Begun, router: Introducing, shutdown: &Shutdown, age: Age) ->
 
 async fn http2(
     io: Begun,
-    router: Introducing,
+    services: Introducing,
     shutdown: &Shutdown,
     limits: &ConnectionLimits,
 ) -> hyper::Result<()> {
@@ -270,6 +298,8 @@ async fn http2(
         let connection = std::pin::pin!(
             http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
+                // gRPC has no use for it, and both ends would pay for it in each call.
+                .auto_date_header(false)
                 .max_concurrent_streams(limits.concurrent_streams_max)
                 .max_header_list_size(METADATA_BYTES_MAX)
                 .max_pending_accept_reset_streams(STREAMS_RESET_MAX)
@@ -277,7 +307,7 @@ async fn http2(
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .keep_alive_interval(limits.keepalive_interval)
                 .keep_alive_timeout(limits.keepalive_timeout)
-                .serve_connection(TokioIo::new(io), TowerToHyperService::new(router))
+                .serve_connection(TokioIo::new(io), services)
         );
         limits.age.limit(connection, |it| it.graceful_shutdown(), shutdown).await
     })

@@ -1,5 +1,6 @@
 //! Connections that misbehave, and connections while the member stops.
 
+use axum::Router;
 use axum::routing::get;
 use kvd_member::net::{BoxFuture, Tcp};
 use kvd_telemetry::metrics::TlsMeters;
@@ -332,13 +333,39 @@ impl Listen for Flaky {
 #[tokio::test]
 async fn failing_accepts_are_survived() {
     let port = free_port();
-    let Port { listener, guard } = bind(&format!("http://127.0.0.1:{port}")).await.unwrap();
+    let bound = bind(&format!("http://127.0.0.1:{port}")).await.unwrap();
     let shutdown = Shutdown::new();
-    let incoming = Port { listener: Box::new(Flaky { failures: 3, then: listener }), guard };
+    let incoming =
+        Port { listener: Box::new(Flaky { failures: 3, then: bound.listener }), ..bound };
     let served = tokio::spawn(serve(incoming, hello(), shutdown.clone(), limits()));
     let mut stream = connect(port).await;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
     assert!(said(&mut stream).await.ends_with("hello"));
     shutdown.begin();
     served.await.unwrap();
+}
+
+#[tokio::test]
+async fn connections_are_spread_over_the_threads_and_end_with_the_member() {
+    let name = async || std::thread::current().name().unwrap().to_owned() + "!";
+    let (port, shutdown) = (free_port(), Shutdown::new());
+    let socket = bind(&format!("http://127.0.0.1:{port}")).await.unwrap();
+    let socket = socket.on(&ConnectionThreads::start(2, 0).unwrap());
+    let router = Router::new().route("/", get(name));
+    let served = tokio::spawn(serve(socket, router, shutdown.clone(), limits()));
+    let mut open = Vec::new();
+    for thread in [0, 1, 0, 1] {
+        let (mut stream, mut answer) = (connect(port).await, String::new());
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+        while !answer.ends_with('!') {
+            answer.push(stream.read_u8().await.unwrap().into());
+        }
+        assert!(answer.ends_with(&format!("clients-{thread}!")), "{answer}");
+        open.push(stream);
+    }
+    shutdown.begin();
+    served.await.unwrap();
+    for mut stream in open {
+        assert_eq!(said(&mut stream).await, "");
+    }
 }

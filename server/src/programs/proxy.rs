@@ -215,7 +215,7 @@ async fn forward_requests(
     tokio::spawn(encryption.clone().keep_fresh(meters, shutdown.clone()));
     say_ready(options, own);
     let limits = ConnectionLimits::new(REQUESTS_MAX, Some(PING), PING);
-    let routers = Box::new(move || requests::router(Arc::clone(&members), &encryption));
+    let routers = Box::new(move || requests::router(Arc::clone(&members), &encryption).into());
     listen::serve_each(port, routers, shutdown, limits).await;
     Ok(())
 }

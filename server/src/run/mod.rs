@@ -38,10 +38,7 @@ use crate::{backups, service};
 /// Maximum time for a stop. Beyond it the process ends anyway, because a device may hang.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
-/// Interval of [`tick`]; shorter than any timeout of a request.
-const TICK: Duration = Duration::from_millis(50);
-
-/// The nice value of the thread that serves clients on a stacked member.
+/// The nice value of the threads that serve clients on a stacked member.
 const NEIGHBOUR: i32 = 5;
 
 /// Why a member ended without an error.
@@ -64,7 +61,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     let fatal = FatalSignal::new();
     tell_start(&config);
     services.block_on(async {
-        tokio::spawn(tick());
+        tokio::spawn(listen::tick());
         let meters = Meters::new(config.slow_apply);
         // First, so that a port in use is reported before anything is changed.
         let (ports, encryption) = open_ports(&config, &meters.tls, &shutdown).await?;
@@ -92,11 +89,8 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         let stop_listening = Shutdown::new();
         let mut serving = ports.serve(&config, &node, &metrics, &shutdown, &stop_listening)?;
         backups::start(config.backup.as_ref(), &node, &meters.backups, &shutdown)?;
-        if config.topology == Some(Topology::Stacked) {
-            // This thread serves clients. Consensus has its own thread, which was started before and keeps its
-            // priority.
-            give_way(NEIGHBOUR);
-        }
+        // This thread serves clients. Consensus has its own thread, which was started before and keeps its priority.
+        give_way(nice_of_clients(&config));
         tokio::spawn(systemd::tell(Arc::clone(&node), shutdown.clone()));
         let mut removed = false;
         tokio::select! {
@@ -175,12 +169,9 @@ fn tell_start(config: &Config) {
     );
 }
 
-/// Keeps a timer that expires before those of requests. A new timer that is the next to expire wakes the runtime with a
-/// system call, even if the runtime is awake. Without this task, every read would cost one.
-async fn tick() {
-    loop {
-        tokio::time::sleep(TICK).await;
-    }
+/// By how much the priority of the threads that serve clients is lower than that of consensus.
+fn nice_of_clients(config: &Config) -> i32 {
+    if config.topology == Some(Topology::Stacked) { NEIGHBOUR } else { 0 }
 }
 
 /// Records that this start was stopped on purpose, so that it does not count as a failure to open the state.

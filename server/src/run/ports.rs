@@ -10,11 +10,18 @@ use kvd_member::shutdown::Shutdown;
 use kvd_telemetry::metrics::Metrics;
 use tokio::task::JoinSet;
 
-use super::random_number;
+use super::{nice_of_clients, random_number};
 use crate::credentials::Credentials;
-use crate::listen::{self, Age, ConnectionLimits, Guard, Port};
+use crate::listen::{self, Age, ConnectionLimits, ConnectionThreads, Guard, Port, Services};
 use crate::times::Times;
 use crate::{http, service};
+
+/// By default, there is a thread for connections for every so many processors. The others are left to the member's other
+/// threads, and to its neighbours.
+const PROCESSORS_PER_THREAD: usize = 4;
+
+/// The most threads for connections by default. More could answer faster than consensus commits.
+const THREADS_MAX: usize = 8;
 
 /// Sockets that are bound, but not yet served.
 pub(super) struct Ports {
@@ -26,9 +33,9 @@ pub(super) struct Ports {
 /// The services of the client ports.
 struct Routers {
     /// Services of `--listen-client-urls`.
-    calls: Router,
+    calls: Services,
     /// Services of `--listen-client-http-urls`.
-    plain: Router,
+    plain: Services,
 }
 
 /// Binds a socket for each URL. If `allowed` is not empty, only clients from these networks can connect.
@@ -44,6 +51,17 @@ pub(super) async fn bind_all(
         ports.push(Port::bind(&net, url, guard).await?);
     }
     Ok(ports)
+}
+
+/// The number of threads that only serve connections.
+fn client_threads(config: &Config) -> usize {
+    let processors = || std::thread::available_parallelism().map_or(1, usize::from);
+    let wanted = match config.connections.threads {
+        0 => (processors() / PROCESSORS_PER_THREAD).min(THREADS_MAX),
+        given => usize::from(given),
+    };
+    // If one is enough, it is the main thread, which saves each request two wake-ups.
+    if wanted > 1 { wanted } else { 0 }
 }
 
 impl Ports {
@@ -76,13 +94,17 @@ impl Ports {
                 kept.keepalive_timeout,
             )
         };
+        let threads = ConnectionThreads::start(client_threads(config), nice_of_clients(config))?;
         let mut serving = JoinSet::new();
-        let all =
-            [(self.clients, routers.calls), (self.plain, routers.plain), (self.metrics, shown)];
+        let all = [
+            (self.clients, routers.calls),
+            (self.plain, routers.plain),
+            (self.metrics, shown.into()),
+        ];
         for (ports, router) in all {
             for port in ports {
                 let (router, stop) = (router.clone(), stop.clone());
-                serving.spawn(listen::serve(port, router, stop, limits.clone()));
+                serving.spawn(listen::serve(port.on(&threads), router, stop, limits.clone()));
             }
         }
         for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
@@ -112,7 +134,7 @@ impl Routers {
         let has_plain_ports = !config.listen_client_http_urls.is_empty();
         let mut plain = Router::new();
         let credentials = Arc::new(Credentials::new(Arc::clone(node), &config.auth)?);
-        let calls = service::router(
+        let calls = service::services(
             Arc::clone(node),
             Arc::clone(metrics),
             credentials,
@@ -126,6 +148,6 @@ impl Routers {
             },
         );
         let noted = |it| service::entrance::noted(it, config.shared_address.clone(), &config.name);
-        Ok(Self { calls: noted(calls), plain: noted(plain) })
+        Ok(Self { calls: noted(calls), plain: noted(plain.into()) })
     }
 }

@@ -5,15 +5,14 @@
 
 use std::net::IpAddr;
 
-use axum::Router;
 use axum::extract::Request;
-use axum::response::Response;
 use http::HeaderValue;
 use http::uri::Authority;
 use kvd_config::{SharedAddress, Url};
 use kvd_proto::etcdserverpb::Member;
 use kvd_proto::proxy::{MEMBER_PATH, SCHEME};
-use tower::ServiceExt as _;
+
+use crate::listen::Services;
 
 /// Header of each answer with the member's name.
 const MEMBER: &str = "kv-member";
@@ -28,22 +27,22 @@ pub(crate) enum Entrance {
 }
 
 /// Notes the entrance of each request for the services, and names the member in each answer.
-pub(crate) fn noted(services: Router, shared: Option<SharedAddress>, name: &str) -> Router {
+pub(crate) fn noted(services: Services, shared: Option<SharedAddress>, name: &str) -> Services {
     let Some(shared) = shared else { return services };
     let name = HeaderValue::from_bytes(name.as_bytes()).ok();
-    let note = move |mut request: Request| {
+    Services::new(move |mut request| {
         if let Some(entrance) = Entrance::of(&request, &shared) {
             request.extensions_mut().insert(entrance);
         }
-        request
-    };
-    let sign = move |mut response: Response| {
-        if let Some(name) = &name {
-            response.headers_mut().insert(MEMBER, name.clone());
-        }
-        response
-    };
-    Router::new().fallback_service(services.into_service().map_request(note).map_response(sign))
+        let (answer, name) = (services.answer(request), name.clone());
+        Box::pin(async move {
+            let mut response = answer.await?;
+            if let Some(name) = name {
+                response.headers_mut().insert(MEMBER, name);
+            }
+            Ok(response)
+        })
+    })
 }
 
 impl Entrance {

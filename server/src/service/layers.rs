@@ -4,7 +4,6 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::Body;
@@ -31,9 +30,9 @@ use super::recipe::plain;
 use super::status;
 use super::{caller, deadline};
 use crate::credentials::Credentials;
+use crate::listen::Services;
 
 /// The services behind a client port.
-#[derive(Clone)]
 pub(crate) struct Calls {
     /// Checks whether the member can serve a call.
     pub(crate) node: Arc<Node>,
@@ -49,32 +48,23 @@ pub(crate) struct Calls {
     pub(crate) kv: KvServer<KvService>,
     /// All other services.
     pub(crate) services: Router,
-    /// Answers requests that are not gRPC.
-    pub(crate) plain: Router,
-}
-
-impl Service<Request> for Calls {
-    type Response = Response;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request) -> Self::Future {
-        let calls = self.clone();
-        if is_grpc(&request) {
-            Box::pin(calls.grpc(request))
-        } else {
-            Box::pin(calls.plain.oneshot(request))
-        }
-    }
 }
 
 impl Calls {
+    /// Answers gRPC, and passes other requests to `plain`.
+    pub(crate) fn before(self: &Arc<Self>, plain: Router) -> Services {
+        let (calls, plain) = (Arc::clone(self), Services::from(plain));
+        Services::new(move |request| {
+            if is_grpc(&request) {
+                Box::pin(Arc::clone(&calls).grpc(request))
+            } else {
+                plain.answer(request)
+            }
+        })
+    }
+
     /// Handles one call.
-    async fn grpc(self, request: Request) -> Result<Response, Infallible> {
+    async fn grpc(self: Arc<Self>, request: Request) -> Result<Response, Infallible> {
         let place = match methods::find(request.uri().path()) {
             Ok(place) => place,
             Err(unknown) => return Ok(refusal(unknown_text(unknown))),
@@ -102,7 +92,7 @@ impl Calls {
                 }
             }
         };
-        let call = Call { method, figures, begun, metrics: self.metrics, span };
+        let call = Call { method, figures, begun, metrics: Arc::clone(&self.metrics), span };
         Ok(observe(etcds_wording(response), call))
     }
 

@@ -74,6 +74,7 @@ use self::sessions::SessionsService;
 use self::watch::WatchService;
 use self::watch_server::WatchServer;
 use crate::credentials::Credentials;
+use crate::listen::Services;
 use crate::service::limits::GRPC_OVERHEAD_BYTES;
 use crate::times::Times;
 
@@ -83,9 +84,9 @@ pub(super) const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 /// Changes the seed for locks and elections, so that they draw other lease ids than the Lease service.
 const RECIPES: u64 = 1 << 63;
 
-/// The services of the client port as one router. Requests that are not gRPC go to the router that `plain` returns;
+/// The services of the client port. Requests that are not gRPC go to the router that `plain` returns;
 /// `plain` gets the services, so that it can call them. If a client names no lease id, one is drawn from `seed`.
-pub fn router(
+pub fn services(
     node: Arc<Node>,
     metrics: Arc<Metrics>,
     credentials: Arc<Credentials>,
@@ -93,7 +94,7 @@ pub fn router(
     shutdown: Shutdown,
     seed: u64,
     plain: impl FnOnce(Router) -> Router,
-) -> Router {
+) -> Services {
     let methods = methods::METHODS.iter().map(|method| metrics.method(method)).collect();
     let shutdown = until_end_of_service(&node, shutdown);
     let received_max = node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
@@ -125,9 +126,8 @@ pub fn router(
     let kv = kv.max_decoding_message_size(received_max).accept_compressed(GZIP);
     let nothing = Router::new().fallback(layers::not_found);
     let ranges = RangeServer::new(Arc::clone(&node), received_max);
-    let calls = Calls { node, metrics, credentials, methods, ranges, kv, services, plain: nothing };
-    let plain = plain(Router::new().fallback_service(calls.clone()));
-    Router::new().fallback_service(Calls { plain, ..calls })
+    let calls = Arc::new(Calls { node, metrics, credentials, methods, ranges, kv, services });
+    calls.before(plain(calls.before(nothing).into()))
 }
 
 /// The signal that ends streams: the member stops, or its state turns out to be wrong.

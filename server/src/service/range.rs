@@ -13,7 +13,7 @@ use kvd_core::outcome::{EncodedKvs, EncodedRange};
 use kvd_core::query::EncodedKeys;
 use kvd_member::Caller;
 use kvd_member::node::Node;
-use kvd_proto::{ProstCodec, etcdserverpb as pb};
+use kvd_proto::{Codec, etcdserverpb as pb};
 use prost::Message as _;
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
@@ -37,7 +37,7 @@ impl RangeServer {
     /// Answers one call.
     pub(crate) async fn call(self, request: http::Request<Body>) -> http::Response<Body> {
         let limit = Some(self.received_bytes_max);
-        let codec = ProstCodec::<(), pb::RangeRequest>::default();
+        let codec = Codec::<(), pb::RangeRequest>::default();
         let mut grpc =
             Grpc::new(codec).accept_compressed(GZIP).apply_max_message_size_config(limit, None);
         let mut response = grpc.unary(Method(Arc::clone(&self.node)), request).await;

@@ -17,7 +17,7 @@ use futures_util::{FutureExt as _, Stream as _};
 use http::{HeaderMap, Request};
 use http_body::Frame;
 use kvd_member::node::watch::Batch;
-use kvd_proto::{ProstCodec, etcdserverpb as pb};
+use kvd_proto::{Codec, etcdserverpb as pb};
 use prost::Message as _;
 use tonic::body::Body;
 use tonic::server::{Grpc, NamedService, StreamingService};
@@ -74,7 +74,7 @@ impl Service<Request<Body>> for WatchServer {
     /// The service has only one method, and `layers` has already refused unknown ones.
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let method = Method(Arc::clone(&self.service));
-        let mut grpc = Grpc::new(ProstCodec::<(), pb::WatchRequest>::default())
+        let mut grpc = Grpc::new(Codec::<(), pb::WatchRequest>::default())
             .accept_compressed(GZIP)
             .apply_max_message_size_config(Some(self.received_bytes_max), None);
         let answer = async move {
@@ -186,7 +186,7 @@ impl Frames {
         let length = response.head.encoded_len() + events.iter().map(Bytes::len).sum::<usize>();
         let before = self.open.len();
         self.open.extend_from_slice(&prefix(length as u64));
-        self.open.extend_from_slice(&response.head.encode_to_vec());
+        response.head.encode_raw(&mut self.open);
         self.bytes += self.open.len() - before;
         for event in events {
             self.bytes += event.len();

@@ -167,6 +167,8 @@ pub struct Wake {
 struct WakeState {
     calls: u64,
     closed: bool,
+    /// Whether a wait has begun since the last wake-up. Otherwise each frame of the log would cost a system call here.
+    awaited: bool,
 }
 
 impl Wake {
@@ -177,8 +179,11 @@ impl Wake {
 
     /// Signals that something the checkpointer may wait for has changed.
     pub fn wake(&self) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).calls += 1;
-        self.changed.notify_all();
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.calls += 1;
+        if std::mem::take(&mut state.awaited) {
+            self.changed.notify_all();
+        }
     }
 
     /// Signals that the member stops: a checkpoint that still waits is abandoned.
@@ -198,7 +203,8 @@ impl Wake {
 
     /// Waits for a wake-up after `seen`, but no longer than `limit`.
     fn wait(&self, seen: u64, limit: Duration) {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.awaited = true;
         let quiet = |state: &mut WakeState| state.calls == seen && !state.closed;
         // The caller checks again in either case, so the reason for the end of the wait does not matter.
         drop(self.changed.wait_timeout_while(state, limit, quiet));

@@ -34,7 +34,7 @@ impl Listen for SimListen {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let (stream, from) = self.0.accept().await?;
-            Ok(Accepted { io: Box::new(stream), from: Some(from) })
+            Ok(Accepted { open: Box::new(|| Ok(Box::new(stream))), from: Some(from) })
         })
     }
 }

@@ -102,7 +102,8 @@ impl Block {
 
     /// The position of that change in the block.
     pub(crate) fn position(&self, change: ChangeId) -> Option<usize> {
-        self.records.binary_search_by_key(&change, |record| record.change).ok()
+        // A binary search would wait for one cache miss after the other.
+        self.records.iter().position(|record| record.change == change)
     }
 
     /// Approximate bytes of memory that the block takes.

@@ -14,21 +14,18 @@
 //! any of its own; `live` is the number of live entries. The value's type decides whether an entry is live.
 
 mod check;
+mod items;
 mod iter;
-mod search;
 
 use std::ops::Bound;
 use std::sync::Arc;
 
+use self::items::{Items, Keyed};
 pub(crate) use self::iter::Iter;
-use self::search::{before, first_not, holder, position};
 
 /// Maximum number of items in a node. Leaves take most of the memory, and the allocator has few block sizes: a leaf
 /// with 56 keys fills 4 KiB.
 const NODE_MAX: usize = 56;
-
-/// A node's capacity grows by this number of items at a time, instead of doubling.
-const NODE_GROWTH: usize = 8;
 
 /// A value that can be live or not.
 pub(crate) trait Live {
@@ -44,8 +41,8 @@ pub(crate) struct Tree<V, const MAX: usize = NODE_MAX> {
 
 #[derive(Debug)]
 enum Node<V, const MAX: usize> {
-    Leaf(Vec<(Arc<[u8]>, V)>),
-    Inner(Vec<Child<V, MAX>>),
+    Leaf(Entries<V, MAX>),
+    Inner(Children<V, MAX>),
 }
 
 #[derive(Debug)]
@@ -55,19 +52,34 @@ struct Child<V, const MAX: usize> {
     node: Node<V, MAX>,
 }
 
+type Entries<V, const MAX: usize> = Items<(Arc<[u8]>, V), MAX>;
+type Children<V, const MAX: usize> = Items<Child<V, MAX>, MAX>;
+
+impl<V> Keyed for (Arc<[u8]>, V) {
+    fn key(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl<V, const MAX: usize> Keyed for Child<V, MAX> {
+    fn key(&self) -> &[u8] {
+        &self.low
+    }
+}
+
 /// The result of adding an entry to a node.
 struct Inserted<V, R, const MAX: usize> {
     /// Difference in live entries.
     live: i64,
     /// The new right neighbour, if the node was split.
-    split: Option<Child<V, MAX>>,
+    split: Option<Box<Child<V, MAX>>>,
     /// The result of `merge`, if the key already had an entry.
     merged: Option<R>,
 }
 
 impl<V, const MAX: usize> Default for Tree<V, MAX> {
     fn default() -> Self {
-        Self { root: Node::Leaf(Vec::new()) }
+        Self { root: Node::Leaf(Items::new(Vec::new())) }
     }
 }
 
@@ -79,7 +91,7 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
             match node {
                 Node::Inner(children) => node = &children[holder(children, key)].node,
                 Node::Leaf(entries) => {
-                    let (key, value) = &entries[position(entries, key).ok()?];
+                    let (key, value) = &entries[entries.position(key).ok()?];
                     return Some((key, value));
                 }
             }
@@ -95,11 +107,8 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
     ) -> Option<R> {
         let Inserted { split, merged, .. } = self.root.insert(key, value, merge);
         if let Some(right) = split {
-            let left = std::mem::replace(&mut self.root, Node::Inner(Vec::with_capacity(2)));
-            if let Node::Inner(children) = &mut self.root {
-                children.push(left.into_child());
-                children.push(right);
-            }
+            let left = std::mem::take(self).root.into_child();
+            self.root = Node::Inner(Items::new(vec![left, *right]));
         }
         merged
     }
@@ -114,9 +123,8 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
         let value = self.root.remove(key)?;
         if let Node::Inner(children) = &mut self.root
             && children.len() == 1
-            && let Some(only) = children.pop()
         {
-            self.root = only.node;
+            self.root = children.remove(0).node;
         }
         Some(value)
     }
@@ -143,7 +151,7 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
                     node = &children[at].node;
                 }
                 Node::Leaf(entries) => {
-                    let first = first_not(entries, |(k, _)| before(k, key, included));
+                    let first = entries.before(key, included);
                     return Iter { above, leaf: entries[first..].iter() };
                 }
             }
@@ -177,7 +185,7 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
                     node = &children[at].node;
                 }
                 Node::Leaf(entries) => {
-                    let end = first_not(entries, |(k, _)| before(k, key, included));
+                    let end = entries.before(key, included);
                     return live + live_entries(&entries[..end]);
                 }
             }
@@ -200,7 +208,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
         merge: impl FnOnce(&mut V, V) -> R,
     ) -> Inserted<V, R, MAX> {
         match self {
-            Self::Leaf(entries) => match position(entries, key) {
+            Self::Leaf(entries) => match entries.position(key) {
                 Ok(at) => {
                     let entry = &mut entries[at].1;
                     let was_live = entry.is_live();
@@ -218,13 +226,14 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
                 let at = holder(children, key);
                 let child = &mut children[at];
                 let mut inserted = child.node.insert(key, value, merge);
-                if key < child.low.as_ref() {
-                    child.low = Arc::clone(child.node.low());
-                }
                 child.live = child.live.wrapping_add_signed(inserted.live);
+                if at == 0 && key < child.low.as_ref() {
+                    child.low = Arc::clone(child.node.low());
+                    children.read_keys();
+                }
                 if let Some(right) = inserted.split.take() {
-                    child.live -= right.live;
-                    inserted.split = self.place(at + 1, right, Self::inner_mut);
+                    children[at].live -= right.live;
+                    inserted.split = self.place(at + 1, *right, Self::inner_mut);
                 }
                 inserted
             }
@@ -232,14 +241,14 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
     }
 
     /// Inserts an item at its position, and splits the node first if it is full.
-    fn place<T>(
+    fn place<T: Keyed>(
         &mut self,
         at: usize,
         item: T,
-        items: impl Fn(&mut Self) -> &mut Vec<T>,
-    ) -> Option<Child<V, MAX>> {
+        items: impl Fn(&mut Self) -> &mut Items<T, MAX>,
+    ) -> Option<Box<Child<V, MAX>>> {
         if items(self).len() < MAX {
-            push_at(items(self), at, item);
+            items(self).insert(at, item);
             return None;
         }
         // If a key is appended, more will probably follow: keep most items in the left node, or ascending keys would
@@ -247,18 +256,18 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
         let middle = if at == MAX { MAX - Self::MIN } else { MAX / 2 };
         let mut right = self.split_off(middle);
         if at <= middle {
-            push_at(items(self), at, item);
+            items(self).insert(at, item);
         } else {
-            push_at(items(&mut right), at - middle, item);
+            items(&mut right).insert(at - middle, item);
         }
-        Some(right.into_child())
+        Some(Box::new(right.into_child()))
     }
 
     /// Changes an entry; returns the result of `change` and the difference in live entries.
     fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut V) -> R) -> Option<(R, i64)> {
         match self {
             Self::Leaf(entries) => {
-                let at = position(entries, key).ok()?;
+                let at = entries.position(key).ok()?;
                 let value = &mut entries[at].1;
                 let was_live = value.is_live();
                 let result = change(value);
@@ -277,7 +286,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
     fn remove(&mut self, key: &[u8]) -> Option<V> {
         match self {
             Self::Leaf(entries) => {
-                let at = position(entries, key).ok()?;
+                let at = entries.position(key).ok()?;
                 Some(entries.remove(at).1)
             }
             Self::Inner(children) => {
@@ -296,11 +305,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
     /// Removes and returns the items from that position on, and frees their capacity.
     fn split_off(&mut self, at: usize) -> Self {
         match self {
-            Self::Leaf(entries) => {
-                let right = Self::Leaf(entries.split_off(at));
-                entries.shrink_to_fit();
-                right
-            }
+            Self::Leaf(entries) => Self::Leaf(entries.split_off(at)),
             Self::Inner(children) => Self::Inner(children.split_off(at)),
         }
     }
@@ -308,8 +313,8 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
     /// Appends all items of the right neighbour.
     fn append(&mut self, right: Self) {
         match (self, right) {
-            (Self::Leaf(left), Self::Leaf(mut right)) => left.append(&mut right),
-            (Self::Inner(left), Self::Inner(mut right)) => left.append(&mut right),
+            (Self::Leaf(left), Self::Leaf(right)) => left.append(right),
+            (Self::Inner(left), Self::Inner(right)) => left.append(right),
             _ => unreachable!("neighbours are equally high, as only the root grows"),
         }
     }
@@ -326,14 +331,14 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
         }
     }
 
-    fn leaf_mut(&mut self) -> &mut Vec<(Arc<[u8]>, V)> {
+    fn leaf_mut(&mut self) -> &mut Entries<V, MAX> {
         match self {
             Self::Leaf(entries) => entries,
             Self::Inner(_) => unreachable!("asked of leaves and what is split off them"),
         }
     }
 
-    fn inner_mut(&mut self) -> &mut Vec<Child<V, MAX>> {
+    fn inner_mut(&mut self) -> &mut Children<V, MAX> {
         match self {
             Self::Inner(children) => children,
             Self::Leaf(_) => unreachable!("asked of inner nodes and what is split off them"),
@@ -363,16 +368,14 @@ fn live_difference(was: bool, is: bool) -> i64 {
     i64::from(is) - i64::from(was)
 }
 
-fn push_at<T>(items: &mut Vec<T>, at: usize, item: T) {
-    if items.len() == items.capacity() {
-        items.reserve_exact(NODE_GROWTH);
-    }
-    items.insert(at, item);
+/// The index of the child that contains the key, if the tree has it.
+fn holder<V, const MAX: usize>(children: &Children<V, MAX>, key: &[u8]) -> usize {
+    children.before(key, true).saturating_sub(1)
 }
 
 /// Repairs a child that has too few items: joins it with a neighbour, or divides the items between both if they don't
 /// fit into one.
-fn mend<V: Live, const MAX: usize>(children: &mut Vec<Child<V, MAX>>, at: usize) {
+fn mend<V: Live, const MAX: usize>(children: &mut Children<V, MAX>, at: usize) {
     let left = at.saturating_sub(1);
     let right = children.remove(left + 1);
     let child = &mut children[left];

@@ -50,7 +50,8 @@ impl Node {
         }
         // Usually another leader is elected within an election timeout after one died.
         let patience = Duration::from_millis(self.limits.election_ms);
-        if needs.leader && self.leader().is_none() && !self.is_led_within(patience).await {
+        if needs.leader && self.leader().is_none() && !Box::pin(self.is_led_within(patience)).await
+        {
             return Err(Unavailable::NoLeader.into());
         }
         Ok(())
@@ -77,7 +78,7 @@ impl Node {
         }
         let raise =
             AlarmChange { raise: true, member: self.own.member_id, kind: AlarmKind::NoSpace };
-        self.write(&Caller::OWN, Command::Alarm(raise)).await?;
+        Box::pin(self.write(&Caller::OWN, Command::Alarm(raise))).await?;
         if caller.request_id.is_some() {
             // The request may have been applied before. The state machine recognises it by its id; a new one is refused
             // because of the alarm.
@@ -92,12 +93,13 @@ impl Node {
         self.check(caller)?;
         self.belongs().await?;
         if matches!(command, Command::Auth(_)) {
-            self.ensure_auth_is_known().await?;
+            // Rare steps are boxed, because each write would carry and copy their room.
+            Box::pin(self.ensure_auth_is_known()).await?;
         }
         if caller.user == User::Anonymous && self.published.view().auth().enabled {
             // The state machine would refuse it, too, but then it would be in the log. Authentication may have been
             // turned off a moment ago, through another member.
-            let view = self.barrier().await?;
+            let view = Box::pin(self.barrier()).await?;
             permit(&view, caller, || of_command(&command, &|_lease| Vec::new()))?;
         }
         let audited = audit::Write::begin(caller, &command);

@@ -318,15 +318,11 @@ impl Raft {
 
     /// Returns the reason once consensus cannot go on.
     pub(crate) async fn failed(&self) -> String {
-        let mut metrics = self.inner.metrics();
-        loop {
-            if let Err(fatal) = &metrics.borrow_watched().running_state {
-                return fatal.to_string();
-            }
-            if metrics.changed().await.is_err() {
-                return "consensus ended".to_owned();
-            }
-        }
+        // These end with consensus, and rarely change. The full metrics would wake this task at each step.
+        let mut roles = self.inner.server_metrics();
+        while roles.changed().await.is_ok() {}
+        let state = self.inner.metrics().borrow_watched().running_state.clone();
+        state.err().map_or_else(|| "consensus ended".to_owned(), |fatal| fatal.to_string())
     }
 }
 

@@ -26,6 +26,8 @@ pub(super) const MARK: usize = 2;
 const HEADER: usize = 32;
 /// Bytes of header and payload in one sector.
 const CONTENT: usize = SECTOR - MARK;
+/// Room that a frame starts with, so that a usual one is not copied while it grows.
+const USUAL_BYTES: usize = 32 * SECTOR;
 /// The format that this version writes. Older formats must stay readable forever.
 const VERSION: u8 = 1;
 /// Minimum number of bits in which the marks of two lives of a file differ, so that one flipped bit never turns one
@@ -154,7 +156,8 @@ pub(super) struct FrameBuilder {
 impl FrameBuilder {
     /// Begins an empty frame.
     pub(super) fn new(life: Life) -> Self {
-        let mut bytes = life.mark().to_vec();
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        bytes.extend_from_slice(&life.mark());
         bytes.resize(MARK + HEADER, 0);
         Self { life, bytes, payload: 0 }
     }

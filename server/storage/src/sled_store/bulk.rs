@@ -70,8 +70,8 @@ impl Bulk {
         self.batch.flush(&self.store)?;
         commit::sync(&self.store)?;
         let blocks = verify::prove_blocks(&self.store.tree, covered.meta.sequence)?;
-        let (is_above, _) = verify::prove(&self.store.tree, &covered, blocks)?;
-        if is_above {
+        let (above, _) = verify::prove(&self.store.tree, &covered, blocks)?;
+        if above.is_some() {
             return Err(StoreError::Corrupt("the snapshot is ahead of its meta".to_owned()));
         }
         commit::seal(&self.store, covered)?;

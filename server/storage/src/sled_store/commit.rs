@@ -76,7 +76,7 @@ pub(super) fn records(store: &SledStore, checkpoint: &Checkpoint) -> Result<(), 
 fn records_locked(store: &SledStore, checkpoint: &Checkpoint) -> Result<Plan, StoreError> {
     if store.unfinished.load(Ordering::Acquire) {
         // Records that an earlier attempt wrote under the same sequence must not become part of this checkpoint.
-        verify::drop_above(&store.tree, store.sequence())?;
+        verify::drop_above(&store.tree, store.sequence(), Vec::new())?;
         sync(store)?;
         store.unfinished.store(false, Ordering::Release);
     }

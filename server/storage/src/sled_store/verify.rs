@@ -24,16 +24,19 @@ use super::{SledStore, failed, garbage, items};
 
 type Visit<'a> = &'a mut dyn FnMut(Name, Bytes) -> Result<(), StoreError>;
 
-/// Number of records that are read ahead of the visitor: about a megabyte.
-const READ_AHEAD: usize = 256;
+/// Number of records that the visitor gets at a time, because waking a thread costs more than a record.
+const BATCH_RECORDS: usize = 32;
+
+/// Number of batches that are read ahead of the visitor: about a megabyte.
+const READ_AHEAD: usize = 6;
 
 /// The result of a scan.
 #[derive(Default)]
 struct ScanResult {
     records: u64,
     digest: u64,
-    /// Whether there are records of an unfinished commit.
-    above: bool,
+    /// The name of the first record of an unfinished commit.
+    above: Option<Vec<u8>>,
     /// Live blocks between dead ones.
     spared: Vec<BlockId>,
 }
@@ -44,7 +47,7 @@ impl ScanResult {
         Self {
             records: self.records + other.records,
             digest: self.digest.wrapping_add(other.digest),
-            above: self.above || other.above,
+            above: self.above.or(other.above),
             spared: self.spared,
         }
     }
@@ -89,12 +92,20 @@ pub(super) fn visit(store: &SledStore, kind: u8, visit: Visit<'_>) -> Result<(),
         || {
             // Dropped when the scan ends, which also ends the visit.
             let records = records;
-            scan(&store.tree, all(kind), meta.sequence, &dead, &mut |name, payload| {
-                let ended = |_| StoreError::Failed("the visit ended early".to_owned());
-                records.send((name, payload)).map_err(ended)
-            })
+            let mut batch = Vec::new();
+            let ended = |_| StoreError::Failed("the visit ended early".to_owned());
+            let found =
+                scan(&store.tree, all(kind), meta.sequence, &dead, &mut |name, payload| {
+                    batch.push((name, payload));
+                    if batch.len() < BATCH_RECORDS {
+                        return Ok(());
+                    }
+                    records.send(std::mem::take(&mut batch)).map_err(ended)
+                })?;
+            records.send(batch).map_err(ended)?;
+            Ok(found)
         },
-        || read.into_iter().try_for_each(|(name, payload)| visit(name, payload)),
+        || read.into_iter().flatten().try_for_each(|(name, payload)| visit(name, payload)),
     );
     // If the visitor failed, the scan failed only because of that.
     visited?;
@@ -136,23 +147,23 @@ pub(super) fn complete(store: &SledStore) -> Result<(), StoreError> {
             spared.into_iter().for_each(|id| dead_ranges.spare(id));
             above
         }
-        None => true,
+        None => Some(Vec::new()),
     };
     // One scan verifies and also looks for records above the meta; a second one is needed only if there are some to
     // delete.
-    if above {
-        drop_above(&store.tree, store.sequence())?;
+    if let Some(from) = above {
+        drop_above(&store.tree, store.sequence(), from)?;
     }
     Ok(())
 }
 
-/// Compares the records with the meta, and reads those that no visit has verified. Returns whether there are records
-/// above the meta, and which live blocks lie between dead ones.
+/// Compares the records with the meta, and reads those that no visit has verified. If there are records above the
+/// meta, returns a key that none of them is before; also returns which live blocks lie between dead ones.
 pub(super) fn prove(
     tree: &sled::Db,
     covered: &Covered,
     proof: Proof,
-) -> Result<(bool, Vec<BlockId>), StoreError> {
+) -> Result<(Option<Vec<u8>>, Vec<BlockId>), StoreError> {
     let meta = &covered.meta;
     let (dead, marks_above) = garbage_until(tree, meta.sequence)?;
     let read = |part| scan(tree, part, meta.sequence, &dead, &mut |_, _| Ok(()));
@@ -172,11 +183,14 @@ pub(super) fn prove(
     };
     check_count(keys::BLOCK, &blocks, meta)?;
     check_count(keys::ROW, &rows, meta)?;
+    // Blocks sort first, and are most of the store.
+    let behind_blocks = proof.above || marks_above || rows.above.is_some();
+    let above = blocks.above.clone().or_else(|| behind_blocks.then(|| all(keys::BLOCK).end));
     let found = blocks.and(rows);
     if found.digest != covered.digest {
         return Err(StoreError::Corrupt("records are not those of the meta".to_owned()));
     }
-    Ok((proof.above || marks_above || found.above, found.spared))
+    Ok((above, found.spared))
 }
 
 /// Verifies the blocks of a store without garbage, on this thread only. This needs less memory than two halves at once,
@@ -235,10 +249,10 @@ fn last_meta(tree: &sled::Db) -> Result<(Option<Covered>, bool), StoreError> {
     Ok((last, cut_short))
 }
 
-/// Deletes, durably, all records with a sequence above the last meta's.
-pub(super) fn drop_above(tree: &sled::Db, sequence: u64) -> Result<(), StoreError> {
+/// Deletes, durably, all records with a sequence above the last meta's, from this key on.
+pub(super) fn drop_above(tree: &sled::Db, sequence: u64, from: Vec<u8>) -> Result<(), StoreError> {
     let mut dropped = false;
-    for item in in_pages(tree, ..) {
+    for item in in_pages(tree, from..) {
         let (key, _) = item?;
         let Some((name, _)) = Name::parse(&key) else {
             return Err(StoreError::Corrupt(format!("unknown key {}", items::hex(&key))));
@@ -287,7 +301,9 @@ fn scan(
 ) -> Result<ScanResult, StoreError> {
     let mut found = ScanResult::default();
     each_record(tree, keys, &mut |name, bytes, assembly| {
-        found.above |= name.sequence() > sequence;
+        if name.sequence() > sequence {
+            found.above.get_or_insert_with(|| bytes.to_vec());
+        }
         if name.sequence() > sequence || dead.hold(&name, bytes) {
             return Ok(());
         }

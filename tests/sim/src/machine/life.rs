@@ -25,7 +25,6 @@ use kvd_tls::{Acceptor, Connector};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
-use tower::util::MapRequestLayer;
 
 use super::{CLIENT_PORT, Machine, MachineState, NAMES, Stop, id};
 use crate::encryption;
@@ -119,7 +118,7 @@ impl Machine {
         let auth = AuthConfig { trusts_common_names: true, ..AuthConfig::default() };
         let credentials = Credentials::new(Arc::clone(&node), &auth);
         let credentials = Arc::new(credentials.map_err(|error| error.to_string())?);
-        let router = service::router(
+        let services = service::services(
             Arc::clone(&node),
             metrics,
             credentials,
@@ -128,10 +127,10 @@ impl Machine {
             seed,
             |grpc| grpc,
         );
-        let router = router.layer(MapRequestLayer::new(certified));
+        let services = listen::Services::new(move |request| services.answer(certified(request)));
         let ping = Duration::from_secs(5);
         let limits = ConnectionLimits::new(u32::MAX, Some(ping), ping);
-        tokio::spawn(listen::serve(clients, router, shutdown.clone(), limits));
+        tokio::spawn(listen::serve(clients, services, shutdown.clone(), limits));
         self.state().broken = None;
         Ok(node)
     }

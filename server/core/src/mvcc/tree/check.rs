@@ -24,6 +24,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
         let (height, live) = match self {
             Self::Leaf(entries) => {
                 ensure(entries.is_sorted_by(|(a, _), (b, _)| a < b), "keys are out of order")?;
+                ensure(entries.finds_all(), "a search misses a key")?;
                 let first = entries.first().map(|(key, _)| key.as_ref());
                 ensure(
                     first.is_none_or(|first| low.is_none_or(|low| low <= first)),
@@ -33,6 +34,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
             }
             Self::Inner(children) => {
                 ensure(children.is_sorted_by(|a, b| a.low < b.low), "lows are out of order")?;
+                ensure(children.finds_all(), "a search misses a child")?;
                 let below = low.is_some_and(|low| children[0].low.as_ref() < low);
                 ensure(!below, "a child begins before its parent")?;
                 let mut heights = Vec::new();

@@ -136,6 +136,24 @@ proptest! {
         run::<8>(&steps);
         run::<NODE_MAX>(&steps);
     }
+
+    /// Such keys have the same heads, end within them, and begin with each other.
+    #[test]
+    fn keys_that_look_alike_are_told_apart(
+        steps in vec((vec(prop_oneof![6 => Just(0_u8), 1 => Just(1), 1 => Just(255)], 0..14), 0..3), 1..600),
+    ) {
+        let (mut tree, mut map) = (Tree::<u32, 16>::default(), BTreeMap::new());
+        for (key, action) in steps {
+            let before = tree.live_between(Bound::Unbounded, Bound::Excluded(&key));
+            assert_eq!(before, map.range(..key.clone()).count() as u64);
+            if action == 0 {
+                assert_eq!(tree.remove(&key), map.remove(&key));
+            } else {
+                assert_eq!(tree.insert(&key, 0, std::mem::replace), map.insert(key, 0));
+            }
+        }
+        tree.check().unwrap();
+    }
 }
 
 #[test]

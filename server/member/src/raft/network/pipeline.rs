@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::AppendReply;
@@ -137,7 +138,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
                     reply.map(|reply| self.answered(reply))
                 }
                 request = self.requests.next(), if takes_more => match request {
-                    Some(request) => self.send(request).await.map(|()| None),
+                    Some(request) => self.send_together(request).await.map(|()| None),
                     None => {
                         self.state = PipelineState::Ending;
                         Ok(None)
@@ -158,6 +159,25 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         None
     }
 
+    /// Sends a request. One that only has a new commit index lets other tasks run first: they answer clients, and often
+    /// append the next entries, which then leave in the same packet.
+    async fn send_together(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), CallError> {
+        let only_commits = request.entries.is_empty() && self.network.lane == Lane::Entries;
+        self.send(request).await?;
+        if only_commits && self.under_way.has_room() {
+            tokio::task::yield_now().await;
+            match self.requests.next().now_or_never() {
+                Some(Some(next)) => self.send(next).await?,
+                Some(None) => self.state = PipelineState::Ending,
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
     async fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), CallError> {
         let previous = request.prev_log_id;
         // openraft does not purge entries while it sends them to a follower. After this failure it purges them, and
@@ -169,7 +189,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         }
         let stream = match self.stream.take() {
             Some(stream) => stream,
-            None => self.network.open_stream(self.limit).await?,
+            None => Box::pin(self.network.open_stream(self.limit)).await?,
         };
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let request = wire::to_append(request);

@@ -24,6 +24,8 @@ pub struct ApplyMeters {
     slow_after: Duration,
     slow: Counter,
     operations: Operations,
+    /// The histograms of `operations` that were used, by operation and success. To find one there, six texts are hashed.
+    used: Vec<((&'static str, bool), Histogram)>,
     stages: Stages,
     puts: Counter,
     deletes: Counter,
@@ -42,6 +44,7 @@ impl ApplyMeters {
             slow_after,
             slow: Counter::default(),
             operations: Family::new_with_constructor(short_times as fn() -> Histogram),
+            used: Vec::new(),
             stages,
             puts: Counter::default(),
             deletes: Counter::default(),
@@ -56,11 +59,9 @@ impl ApplyMeters {
     }
 
     /// Records an applied entry.
-    pub fn applied(&self, proposal: Option<&Bytes>, applied: &Applied, took: Duration) {
+    pub fn applied(&mut self, proposal: Option<&Bytes>, applied: &Applied, took: Duration) {
         let operation = proposal.and_then(command_name).unwrap_or("unknown");
-        let success = if applied.outcome.is_ok() { "true" } else { "false" };
-        let labels = [("op", operation), ("success", success), ("version", "v3")];
-        self.operations.get_or_create(&labels).observe(took.as_secs_f64());
+        self.histogram(operation, applied.outcome.is_ok()).observe(took.as_secs_f64());
         if took > self.slow_after {
             self.slow.inc();
             let (index, took) = (applied.log_id.index.0, format!("{took:?}"));
@@ -92,6 +93,17 @@ impl ApplyMeters {
                 LeaseChange::Noted { .. } => {}
             }
         }
+    }
+
+    fn histogram(&mut self, operation: &'static str, success: bool) -> &Histogram {
+        let known = self.used.iter().position(|(used, _)| *used == (operation, success));
+        let at = known.unwrap_or_else(|| {
+            let text = if success { "true" } else { "false" };
+            let labels = [("op", operation), ("success", text), ("version", "v3")];
+            self.used.push(((operation, success), self.operations.get_or_create(&labels).clone()));
+            self.used.len() - 1
+        });
+        &self.used[at].1
     }
 
     /// Records how long a batch of committed entries took to become readable.
