@@ -123,8 +123,7 @@ fn an_entry_that_applies_for_longer_than_an_election_deposes_nobody() -> anyhow:
                 looks += 1;
             }
         }
-        let deleted = deleting.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
-        ensure!(deleted == i64::try_from(keys)?, "{deleted} of {keys}");
+        deleting.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
         let took = begun.elapsed();
         eprintln!("{keys} keys deleted by one entry in {took:?}, {looks} looks");
         if took > 2 * ELECTION {
@@ -234,11 +233,29 @@ async fn put_at_once(endpoint: String, keys: usize, at_once: usize) -> anyhow::R
     Ok(ended)
 }
 
-/// Deletes all keys with a prefix in one request; returns their number.
-fn delete_all(caller: &Caller, prefix: &'static str) -> anyhow::Result<i64> {
+/// Deletes all keys with a prefix in one request.
+fn delete_all(caller: &Caller, prefix: &'static str) -> anyhow::Result<()> {
     let range_end = prefix_end(prefix.as_bytes());
+    let count = RangeRequest {
+        key: prefix.into(),
+        range_end: range_end.clone(),
+        count_only: true,
+        ..Default::default()
+    };
     let request = DeleteRangeRequest { key: prefix.into(), range_end, ..Default::default() };
-    Ok(caller.run(|client| async move { client.delete_range(request).await })?.deleted)
+    // On a busy machine the entry may take longer than a request may, so the keys say whether it was applied.
+    let answer = caller.run(|client| async move { client.delete_range(request).await });
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let count = count.clone();
+        match caller.run(|client| async move { client.range(count).await }) {
+            Ok(left) => {
+                ensure!(left.count == 0, "{} keys are left after {answer:?}", left.count);
+                return Ok(());
+            }
+            Err(error) => ensure!(Instant::now() < deadline, "{error} after {answer:?}"),
+        }
+    }
 }
 
 /// A member receives the whole state and builds it. Meanwhile it answers heartbeats. The third member is gone, so the
