@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::extract::State;
@@ -18,9 +19,13 @@ use kvd_telemetry::metrics::{Figures, Follower};
 use super::Member;
 use crate::service::convert::maintenance::quota_bytes;
 
+/// Some series are removed and set anew for each answer, so an answer on another thread could lack them.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+
 /// The metrics in Prometheus' text format. As in etcd, this does not depend on the `Accept` header: in OpenMetrics,
 /// counters would have other names.
 pub(super) async fn answer(State(member): State<Member>, headers: HeaderMap) -> Response {
+    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let metrics = &member.metrics;
     let status = member.node.status();
     set_node(metrics.figures(), &status);

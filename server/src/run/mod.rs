@@ -60,7 +60,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     let services = runtime::Builder::new_current_thread().enable_all().build()?;
     let fatal = FatalSignal::new();
     tell_start(&config);
-    services.block_on(async {
+    let ending = services.block_on(async {
         tokio::spawn(listen::tick());
         let meters = Meters::new(config.slow_apply);
         // First, so that a port in use is reported before anything is changed.
@@ -118,7 +118,10 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             (false, true) => Ending::Stopped,
             (false, false) => Ending::Rebuild,
         })
-    })
+    });
+    // Other threads serve clients until the process ends, so it must not wait for work on a device that hangs.
+    services.shutdown_background();
+    ending
 }
 
 /// Waits until the member has stopped, but not for ever.

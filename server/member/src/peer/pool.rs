@@ -39,7 +39,7 @@ pub(crate) enum Lane {
     Heartbeats,
     /// Snapshots and fetched state.
     Snapshots,
-    /// Requests that clients wait for: proposals, read indexes, leases. They are served by the runtime that serves
+    /// Requests that clients wait for: proposals, read indexes, leases. They are served by a runtime that serves
     /// clients.
     Requests,
     /// Calls that members make for themselves.

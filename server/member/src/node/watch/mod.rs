@@ -275,8 +275,9 @@ impl Watches {
             (hub.revision(), hub.is_anyone_behind())
         };
         self.revision.send_if_modified(|known| {
-            let is_news = *known != revision;
-            *known = revision;
+            // Another thread may have announced a later revision meanwhile.
+            let is_news = revision > *known;
+            *known = revision.max(*known);
             is_news
         });
         if is_anyone_behind {
