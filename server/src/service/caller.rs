@@ -28,7 +28,7 @@ pub(super) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
 
 /// The same for a write, with the id that the client gave it. Other requests ignore an id, even a malformed one.
 pub(super) fn of_write<T>(request: &Request<T>) -> Result<Caller, Status> {
-    let request_id = request_id::of(request.metadata())?;
+    let request_id = request_id::of(request.metadata().as_ref())?;
     Ok(Caller { request_id, ..of(request)? })
 }
 

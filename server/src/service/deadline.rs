@@ -36,10 +36,10 @@ fn given(headers: &HeaderMap) -> Option<Duration> {
     Some(Duration::from_nanos(number.saturating_mul(nanoseconds_each)))
 }
 
-/// Waits for the headers of an answer until the deadline.
+/// Waits for the headers of an answer until the deadline. The future is borrowed, because it is too large to move.
 pub(super) async fn within(
     deadline: Option<Instant>,
-    answer: impl Future<Output = Response>,
+    answer: Pin<&mut impl Future<Output = Response>>,
 ) -> Response {
     let Some(deadline) = deadline else {
         return answer.await;

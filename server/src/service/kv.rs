@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use kvd_core::command::{Command, Txn};
 use kvd_core::outcome::{Applied, Rejection, Response as Answer};
-use kvd_core::query::ReadTxn;
+use kvd_core::query::{EncodedKeys, ReadTxn};
 use kvd_member::Caller;
 use kvd_member::node::{Consistency, Node, RequestError};
 use kvd_proto::etcdserverpb as pb;
-use kvd_proto::etcdserverpb::kv_server::Kv;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
 use super::convert::{header, kv as convert};
+use super::range::Encoded;
 use super::range_stream::{self, RangeStream};
-use super::{caller, range, request_id, status};
+use super::{request_id, status};
 
 /// Serves KV.
 pub(crate) struct KvService {
@@ -24,6 +24,113 @@ impl KvService {
     /// Serves KV from this node.
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node }
+    }
+
+    /// The node that serves the requests.
+    pub(super) fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Reads keys.
+    pub(super) async fn range(
+        &self,
+        caller: &Caller,
+        request: pb::RangeRequest,
+    ) -> Result<Encoded, Status> {
+        self.node.ranges.inc();
+        let consistency = convert::consistency(request.serializable);
+        self.node.admit_read(consistency).map_err(status::status)?;
+        let query = convert::range_query(request).map_err(status::rejected)?;
+        let read = self.node.read(caller, consistency, EncodedKeys(query)).await;
+        let (range, revision) = read.map_err(status::status)?;
+        // As in etcd, the header states the current revision, not the one that was read.
+        Ok(Encoded { header: header(self.node.header(), revision), range })
+    }
+
+    /// Reads keys in pieces.
+    pub(super) fn range_stream(
+        &self,
+        caller: Caller,
+        request: pb::RangeRequest,
+    ) -> Result<RangeStream, Status> {
+        range_stream::open(Arc::clone(&self.node), caller, request)
+    }
+
+    /// Writes a key.
+    pub(super) async fn put(
+        &self,
+        caller: &Caller,
+        request: pb::PutRequest,
+    ) -> Result<Response<pb::PutResponse>, Status> {
+        self.admit(caller, convert::put_cost(&request)).await?;
+        let put = convert::put(request).map_err(status::rejected)?;
+        let applied = self.write(caller, Command::Put(put)).await?;
+        let header = self.written(&applied);
+        match applied.outcome {
+            Ok(Answer::Put(answer)) => {
+                let response = pb::PutResponse { header, ..convert::put_response(answer) };
+                Ok(request_id::answer(response, applied.repeated))
+            }
+            _ => Err(status::wrong_answer()),
+        }
+    }
+
+    /// Deletes keys.
+    pub(super) async fn delete_range(
+        &self,
+        caller: &Caller,
+        request: pb::DeleteRangeRequest,
+    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+        let delete = convert::delete_range(request).map_err(status::rejected)?;
+        let applied = self.write(caller, Command::DeleteRange(delete)).await?;
+        let header = self.written(&applied);
+        match applied.outcome {
+            Ok(Answer::DeleteRange(answer)) => {
+                let response = convert::delete_response(answer);
+                let response = pb::DeleteRangeResponse { header, ..response };
+                Ok(request_id::answer(response, applied.repeated))
+            }
+            _ => Err(status::wrong_answer()),
+        }
+    }
+
+    /// Runs a transaction.
+    pub(super) async fn txn(
+        &self,
+        caller: &Caller,
+        request: pb::TxnRequest,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
+        let read_only = convert::is_read_only(&request);
+        self.admit(caller, convert::txn_cost(&request)).await?;
+        let consistency = convert::consistency(convert::is_serializable(&request));
+        let txn = convert::txn(request, self.node.limits.txn_ops_max);
+        let txn = txn.map_err(status::rejected)?;
+        if read_only {
+            self.read_txn(caller, consistency, txn).await
+        } else {
+            self.write_txn(caller, txn).await
+        }
+    }
+
+    /// Discards history.
+    pub(super) async fn compact(
+        &self,
+        caller: &Caller,
+        request: pb::CompactionRequest,
+    ) -> Result<Response<pb::CompactionResponse>, Status> {
+        let physical = request.physical;
+        let proposed = self.node.write(caller, Command::Compact(convert::compact(request))).await;
+        let compacted =
+            matches!(&proposed, Ok(_) | Err(RequestError::Rejected(Rejection::Compacted)));
+        // A physical compaction is answered when the old data is gone from the disk, even if an earlier request
+        // compacted it.
+        if physical && compacted {
+            self.node.wait_compacted(caller).await.map_err(status::status)?;
+        }
+        let applied = proposed.map_err(status::status)?;
+        let Ok(Answer::Compact) = applied.outcome else { return Err(status::wrong_answer()) };
+        let response = pb::CompactionResponse { header: self.written(&applied) };
+        Ok(request_id::answer(response, applied.repeated))
     }
 
     /// Answers a transaction that cannot write. It needs no log entry.
@@ -68,104 +175,5 @@ impl KvService {
     /// The header of a write's answer. It states the write's revision, or the current one if the write changed nothing.
     fn written(&self, applied: &Applied) -> Option<pb::ResponseHeader> {
         header(self.node.header(), applied.revision)
-    }
-}
-
-#[tonic::async_trait]
-impl Kv for KvService {
-    /// For locks and elections, which need decoded keys. Clients are served by [`range::RangeServer`].
-    async fn range(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
-        let caller = caller::of(&request)?;
-        let answer = range::range(&self.node, &caller, request.into_inner()).await?;
-        answer.into_message(&self.node).await.map(Response::new)
-    }
-
-    type RangeStreamStream = RangeStream;
-
-    async fn range_stream(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<RangeStream>, Status> {
-        let caller = caller::of(&request)?;
-        range_stream::open(Arc::clone(&self.node), caller, request.into_inner()).map(Response::new)
-    }
-
-    async fn put(
-        &self,
-        request: Request<pb::PutRequest>,
-    ) -> Result<Response<pb::PutResponse>, Status> {
-        let caller = caller::of_write(&request)?;
-        let request = request.into_inner();
-        self.admit(&caller, convert::put_cost(&request)).await?;
-        let put = convert::put(request).map_err(status::rejected)?;
-        let applied = self.write(&caller, Command::Put(put)).await?;
-        let header = self.written(&applied);
-        match applied.outcome {
-            Ok(Answer::Put(answer)) => {
-                let response = pb::PutResponse { header, ..convert::put_response(answer) };
-                Ok(request_id::answer(response, applied.repeated))
-            }
-            _ => Err(status::wrong_answer()),
-        }
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let caller = caller::of_write(&request)?;
-        let delete = convert::delete_range(request.into_inner()).map_err(status::rejected)?;
-        let applied = self.write(&caller, Command::DeleteRange(delete)).await?;
-        let header = self.written(&applied);
-        match applied.outcome {
-            Ok(Answer::DeleteRange(answer)) => {
-                let response = convert::delete_response(answer);
-                let response = pb::DeleteRangeResponse { header, ..response };
-                Ok(request_id::answer(response, applied.repeated))
-            }
-            _ => Err(status::wrong_answer()),
-        }
-    }
-
-    async fn txn(
-        &self,
-        request: Request<pb::TxnRequest>,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
-        let read_only = convert::is_read_only(request.get_ref());
-        let caller = if read_only { caller::of(&request)? } else { caller::of_write(&request)? };
-        let request = request.into_inner();
-        self.admit(&caller, convert::txn_cost(&request)).await?;
-        let consistency = convert::consistency(convert::is_serializable(&request));
-        let txn = convert::txn(request, self.node.limits.txn_ops_max);
-        let txn = txn.map_err(status::rejected)?;
-        if read_only {
-            self.read_txn(&caller, consistency, txn).await
-        } else {
-            self.write_txn(&caller, txn).await
-        }
-    }
-
-    async fn compact(
-        &self,
-        request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let caller = caller::of_write(&request)?;
-        let request = request.into_inner();
-        let physical = request.physical;
-        let proposed = self.node.write(&caller, Command::Compact(convert::compact(request))).await;
-        let compacted =
-            matches!(&proposed, Ok(_) | Err(RequestError::Rejected(Rejection::Compacted)));
-        // A physical compaction is answered when the old data is gone from the disk, even if an earlier request
-        // compacted it.
-        if physical && compacted {
-            self.node.wait_compacted(&caller).await.map_err(status::status)?;
-        }
-        let applied = proposed.map_err(status::status)?;
-        let Ok(Answer::Compact) = applied.outcome else { return Err(status::wrong_answer()) };
-        let response = pb::CompactionResponse { header: self.written(&applied) };
-        Ok(request_id::answer(response, applied.repeated))
     }
 }

@@ -2,33 +2,28 @@
 //! deadline, metrics, and gRPC's usual error for messages that are too large.
 
 use std::convert::Infallible;
-use std::pin::Pin;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use futures_util::FutureExt as _;
 use http::{HeaderMap, StatusCode, Version, header};
 use kvd_core::auth::Need;
 use kvd_member::node::{Needs, Node};
 use kvd_member::{Caller, Client, audit};
-use kvd_proto::etcdserverpb::kv_server::KvServer;
 use kvd_telemetry::metrics::{GrpcMethod, MethodFigures, Metrics};
 use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
-use tonic::server::NamedService;
 use tonic::{Code, Status};
-use tower::{Service, ServiceExt};
+use tower::ServiceExt as _;
 
 use super::kv::KvService;
 use super::methods::{self, Right, Unknown};
 use super::observe::{Call, count_received, observe};
-use super::range::RangeServer;
 use super::recipe::plain;
-use super::status;
-use super::{caller, deadline};
+use super::{caller, deadline, kv_server, messages, request_message, status};
 use crate::credentials::Credentials;
 use crate::listen::Services;
 
@@ -42,10 +37,10 @@ pub(crate) struct Calls {
     pub(crate) credentials: Arc<Credentials>,
     /// The metrics of each method, in the order of [`methods::METHODS`].
     pub(crate) methods: Arc<[Arc<MethodFigures>]>,
-    /// Answers Range.
-    pub(crate) ranges: RangeServer,
+    /// The most bytes of a message.
+    pub(crate) received_max: usize,
     /// Called without a router, because almost all calls are for this service.
-    pub(crate) kv: KvServer<KvService>,
+    pub(crate) kv: KvService,
     /// All other services.
     pub(crate) services: Router,
 }
@@ -75,16 +70,13 @@ impl Calls {
         let version = request.headers().get("client-api-version");
         self.metrics.calls().requested(method, version.and_then(|version| version.to_str().ok()));
         let span = self.node.traces().call(method, request.headers());
-        let counting = (Arc::clone(&self.metrics), Arc::clone(&figures));
-        let mut request = request.map(|body| count_received(body, counting));
         let client = request.extensions().get::<Arc<Client>>().cloned();
         let entered = self.enter(method, request.headers(), client, span.as_ref());
         let response = match entered.await {
             Err(refused) => refusal(refused),
             Ok(caller) => {
                 let until = caller.deadline;
-                request.extensions_mut().insert(caller);
-                let answer = self.served(method, request);
+                let answer = pin!(self.serve(method, &figures, caller, request));
                 let response = deadline::within(until, answer).await;
                 match until.filter(|_| method.kind != "unary") {
                     Some(deadline) => deadline::end_at(deadline, response),
@@ -93,7 +85,7 @@ impl Calls {
             }
         };
         let call = Call { method, figures, begun, metrics: Arc::clone(&self.metrics), span };
-        Ok(observe(etcds_wording(response), call))
+        Ok(observe(response, call))
     }
 
     /// Checks a call and returns its caller. An error means that the call does not reach its service.
@@ -134,20 +126,29 @@ impl Calls {
         Ok(caller)
     }
 
-    /// Calls the service of a method. The future is boxed, because it would be moved several times before it runs.
-    fn served(
+    /// Calls the service of a method.
+    async fn serve(
         &self,
         method: &GrpcMethod,
+        figures: &Arc<MethodFigures>,
+        caller: Caller,
         request: Request,
-    ) -> Pin<Box<dyn Future<Output = Response> + Send>> {
-        if method.service == KvServer::<KvService>::NAME {
-            if method.name == "Range" {
-                return Box::pin(self.ranges.clone().call(request));
-            }
-            let answer = self.kv.clone().call(request);
-            return Box::pin(answer.map(|Ok(response)| response.map(Body::new)));
+    ) -> Response {
+        let (mut head, body) = request.into_parts();
+        let body = count_received(body, Arc::clone(&self.metrics), Arc::clone(figures));
+        if method.service != kv_server::NAME {
+            head.extensions.insert(caller);
+            let request = Request::from_parts(head, Body::new(body));
+            let Ok(response) = self.services.clone().oneshot(request).await;
+            return etcds_wording(response);
         }
-        Box::pin(self.services.clone().oneshot(request).map(|Ok(response)| response))
+        let answer = match request_message::read(&head.headers, body, self.received_max).await {
+            Ok(message) => {
+                kv_server::answer(&self.kv, method.name, caller, &head.headers, message).await
+            }
+            Err(refused) => Err(refused),
+        };
+        answer.unwrap_or_else(refusal)
     }
 }
 
@@ -206,20 +207,14 @@ fn etcds_wording(response: Response) -> Response {
 /// If a status is tonic's error for a message above the size limit, returns the error of gRPC in Go.
 pub(crate) fn too_large(status: &Status) -> Option<Status> {
     if let Some(limit) = status.message().strip_prefix("Error decompressing: size limit, of ") {
-        let limit = limit.split(' ').next()?;
-        return Some(Status::resource_exhausted(format!(
-            "grpc: received message after decompression larger than max {limit}"
-        )));
+        return limit.split(' ').next().map(messages::too_large_uncompressed);
     }
     if status.code() != Code::OutOfRange {
         return None;
     }
     let sizes = status.message().strip_prefix("Error, decoded message length too large: found ")?;
     let (found, limit) = sizes.split_once(" bytes, the limit is: ")?;
-    let limit = limit.strip_suffix(" bytes")?;
-    Some(Status::resource_exhausted(format!(
-        "grpc: received message larger than max ({found} vs. {limit})"
-    )))
+    Some(messages::too_large(found, limit.strip_suffix(" bytes")?))
 }
 
 #[cfg(test)]

@@ -1,16 +1,35 @@
 //! Messages in the bytes of a call. Each message follows one byte that says whether it is compressed, and
 //! four bytes with its length.
 
+use std::fmt::Display;
+
+use tonic::Status;
+
+/// Number of bytes in front of a message.
+pub(super) const PREFIX_BYTES: usize = 5;
+
 /// The bytes in front of a message of this length that is not compressed. The message must be smaller than 4 GiB.
-pub(super) fn prefix(length: u64) -> [u8; 5] {
+pub(super) fn prefix(length: u64) -> [u8; PREFIX_BYTES] {
     let [first, second, third, fourth] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [0, first, second, third, fourth]
+}
+
+/// The error for a message above the size limit, with the text of gRPC in Go, which etcd's clients know.
+pub(super) fn too_large(bytes: impl Display, limit: impl Display) -> Status {
+    let text = format!("grpc: received message larger than max ({bytes} vs. {limit})");
+    Status::resource_exhausted(text)
+}
+
+/// The same for a message that exceeds the limit only after decompression.
+pub(super) fn too_large_uncompressed(limit: impl Display) -> Status {
+    let text = format!("grpc: received message after decompression larger than max {limit}");
+    Status::resource_exhausted(text)
 }
 
 /// The position in the messages of a call.
 #[derive(Debug, Default)]
 pub(super) struct Messages {
-    head: [u8; 5],
+    head: [u8; PREFIX_BYTES],
     /// Number of bytes of `head` that have arrived.
     filled: usize,
     /// Number of bytes of the message that have not arrived yet.

@@ -17,6 +17,7 @@ pub(crate) mod entrance;
 mod frames;
 mod health;
 mod kv;
+mod kv_server;
 mod leader_loss;
 mod lease;
 pub(crate) mod limits;
@@ -30,6 +31,7 @@ mod range;
 mod range_stream;
 mod recipe;
 mod request_id;
+mod request_message;
 mod sessions;
 pub(crate) mod status;
 mod watch;
@@ -44,7 +46,6 @@ use kvd_member::node::peer_side::PeerSide;
 use kvd_member::shutdown::Shutdown;
 use kvd_proto::etcdserverpb::auth_server::AuthServer;
 use kvd_proto::etcdserverpb::cluster_server::ClusterServer;
-use kvd_proto::etcdserverpb::kv_server::KvServer;
 use kvd_proto::etcdserverpb::lease_server::LeaseServer;
 use kvd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use kvd_proto::health::health_server::HealthServer;
@@ -68,7 +69,6 @@ use self::lock::LockService;
 use self::maintenance::MaintenanceService;
 use self::members::MembersService;
 use self::peer::PeerService;
-use self::range::RangeServer;
 use self::recipe::Recipes;
 use self::sessions::SessionsService;
 use self::watch::WatchService;
@@ -98,7 +98,7 @@ pub fn services(
     let methods = methods::METHODS.iter().map(|method| metrics.method(method)).collect();
     let shutdown = until_end_of_service(&node, shutdown);
     let received_max = node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
-    let kv = KvServer::new(KvService::new(Arc::clone(&node)));
+    let kv = KvService::new(Arc::clone(&node));
     let lease = LeaseServer::new(LeaseService::new(Arc::clone(&node), seed, shutdown.clone()));
     let cluster = ClusterServer::new(ClusterService::new(Arc::clone(&node)));
     let auth = AuthServer::new(AuthService::new(Arc::clone(&node), Arc::clone(&credentials)));
@@ -123,10 +123,8 @@ pub fn services(
         .add_service(members.max_decoding_message_size(received_max).accept_compressed(GZIP))
         .add_service(health.max_decoding_message_size(received_max).accept_compressed(GZIP))
         .into_axum_router();
-    let kv = kv.max_decoding_message_size(received_max).accept_compressed(GZIP);
     let nothing = Router::new().fallback(layers::not_found);
-    let ranges = RangeServer::new(Arc::clone(&node), received_max);
-    let calls = Arc::new(Calls { node, metrics, credentials, methods, ranges, kv, services });
+    let calls = Arc::new(Calls { node, metrics, credentials, methods, received_max, kv, services });
     calls.before(plain(calls.before(nothing).into()))
 }
 

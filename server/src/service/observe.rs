@@ -59,16 +59,17 @@ pub(super) fn observe(response: Response, call: Call) -> Response {
 /// Counts the messages of a call and their bytes as they are read.
 pub(super) fn count_received(
     body: Body,
-    (metrics, figures): (Arc<Metrics>, Arc<MethodFigures>),
-) -> Body {
+    metrics: Arc<Metrics>,
+    figures: Arc<MethodFigures>,
+) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Send {
     let mut messages = Messages::default();
-    Body::new(body.map_frame(move |frame| {
+    body.map_frame(move |frame| {
         if let Some(data) = frame.data_ref() {
             figures.received.inc_by(messages.begun_in(data));
             metrics.calls().received_bytes.inc_by(data.len() as u64);
         }
         frame
-    }))
+    })
 }
 
 /// A body whose trailers are read while they are sent. If it is dropped before that, the caller has left.

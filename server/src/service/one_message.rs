@@ -15,7 +15,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::messages::prefix;
+use super::messages::{PREFIX_BYTES, prefix};
 
 /// A message, followed by the status OK.
 pub(super) struct OneMessage {
@@ -25,6 +25,15 @@ pub(super) struct OneMessage {
 }
 
 impl OneMessage {
+    /// Encodes a message, which must be smaller than 4 GiB.
+    pub(super) fn of(message: &impl Message) -> Self {
+        let length = message.encoded_len();
+        let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+        bytes.extend_from_slice(&prefix(length as u64));
+        message.encode_raw(&mut bytes);
+        Self { message: Some(bytes.into()), ended: false }
+    }
+
     /// Puts a message together. `middle` has `room` free bytes, followed by encoded fields; `before` and `behind` are
     /// the fields around these. The message must be smaller than 4 GiB.
     pub(super) fn around(

@@ -1,7 +1,8 @@
 //! Reads a request's id from the call's metadata, and marks the answers to repeated requests.
 
+use http::HeaderMap;
 use kvd_core::ids::{Index, RequestId};
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
 /// The metadata key of the id: `<client>.<opened>.<sequence>.<settled>`.
@@ -14,8 +15,8 @@ const REPEATED_KEY: &str = "kvd-repeated";
 const CLIENT_DIGITS: usize = 16;
 
 /// The request's id; `None` if it has none.
-pub(super) fn of(metadata: &MetadataMap) -> Result<Option<RequestId>, Status> {
-    let mut values = metadata.get_all(KEY).iter();
+pub(super) fn of(headers: &HeaderMap) -> Result<Option<RequestId>, Status> {
+    let mut values = headers.get_all(KEY).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let id = value.to_str().ok().and_then(parse);
     match (id, values.next()) {
@@ -61,11 +62,11 @@ mod tests {
     use super::*;
 
     fn parsed(values: &[&'static str]) -> Result<Option<RequestId>, Status> {
-        let mut metadata = MetadataMap::new();
+        let mut headers = HeaderMap::new();
         for value in values {
-            metadata.append(KEY, MetadataValue::from_static(value));
+            headers.append(KEY, http::HeaderValue::from_static(value));
         }
-        of(&metadata)
+        of(&headers)
     }
 
     #[test]

@@ -91,8 +91,8 @@ impl Proposer {
     ) -> Result<Applied, RequestError> {
         let Caller { request_id, trace, .. } = *caller;
         let actor = caller.user.actor().cloned();
-        let proposal = Proposal { trace, request_id, actor, command };
-        let proposal = codec::encode_proposal(&proposal);
+        // The command is dropped here, because its keys and values are parts of the connection's buffer.
+        let proposal = codec::encode_proposal(&Proposal { trace, request_id, actor, command });
         if proposal.len() > self.request_bytes_max {
             return Err(Rejection::RequestTooLarge.into());
         }
@@ -124,7 +124,7 @@ impl Proposer {
         deadline: Instant,
         attempt: impl Fn() -> A,
     ) -> Result<Applied, Unavailable> {
-        let (before, mut changes) = (self.raft.leader(), self.raft.leadership_changes());
+        let (before, mut changes) = (self.raft.leader(), None);
         loop {
             match timeout_at(deadline, attempt()).await {
                 Ok(Attempt::Applied(applied)) => return Ok(applied),
@@ -137,7 +137,8 @@ impl Proposer {
                 Err(_elapsed) => return Err(self.timed_out(before)),
             }
             // A change of leadership is the usual reason to try again; the timeout covers other reasons.
-            let _sooner = timeout(RETRY, changes.changed()).await;
+            let changes = changes.get_or_insert_with(|| self.raft.leadership_changes());
+            let _sooner = Box::pin(timeout(RETRY, changes.changed())).await;
             // This check comes last: an attempt without enough time left would be reported as one that a log may have.
             if Instant::now() + RETRY >= deadline {
                 return Err(Unavailable::DeadlineExceeded);

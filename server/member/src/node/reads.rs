@@ -65,7 +65,7 @@ impl ReadRounds {
 
     async fn confirmed(&self, deadline: Instant) -> Result<Index, Unavailable> {
         let before = self.raft.leader();
-        let mut changes = self.raft.leadership_changes();
+        let mut changes = None;
         loop {
             match tokio::time::timeout_at(deadline, self.one_round()).await {
                 Ok(Ok(Some(index))) => return Ok(index),
@@ -85,7 +85,8 @@ impl ReadRounds {
                 return Err(Unavailable::Timeout);
             }
             // A change of leadership ends the pause early.
-            let _sooner = tokio::time::timeout_at(pause, changes.changed()).await;
+            let changes = changes.get_or_insert_with(|| self.raft.leadership_changes());
+            let _sooner = Box::pin(tokio::time::timeout_at(pause, changes.changed())).await;
         }
     }
 

@@ -20,7 +20,6 @@ use kvd_member::node::{Node, RequestError, Unavailable};
 use kvd_member::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use kvd_proto::etcdserverpb::kv_server::Kv as _;
 use kvd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_proto::etcdserverpb::request_op::Request as Op;
 use kvd_proto::etcdserverpb::response_op::Response as OpAnswer;
@@ -68,12 +67,12 @@ impl Recipes {
 
     /// Runs a transaction like a client.
     pub(super) async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        self.kv.txn(self.request(txn)).await.map(tonic::Response::into_inner)
+        self.kv.txn(&self.caller, txn).await.map(tonic::Response::into_inner)
     }
 
     /// A linearizable read.
     pub(super) async fn range(&self, range: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        self.kv.range(self.request(range)).await.map(tonic::Response::into_inner)
+        self.kv.range(&self.caller, range).await?.into_message(&self.node).await
     }
 
     /// A linearizable read for a caller that waits anyway. If there is no leader, it waits for one.
@@ -116,7 +115,7 @@ impl Recipes {
     /// Deletes one key.
     pub(super) async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
-        self.kv.delete_range(self.request(delete)).await.map(tonic::Response::into_inner)
+        self.kv.delete_range(&self.caller, delete).await.map(tonic::Response::into_inner)
     }
 
     /// Deletes a key if it is still the one that was created at this revision.

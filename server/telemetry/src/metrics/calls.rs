@@ -1,5 +1,6 @@
 //! Figures of client calls and health checks.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -10,6 +11,9 @@ use prometheus_client::registry::Registry;
 
 use super::meters::disk_times;
 use super::{GrpcMethod, Label, started_labels};
+
+/// Number of minor versions of the API that are told apart.
+const MINOR_VERSIONS: usize = 100;
 
 /// Duration of calls in seconds, by method.
 type Seconds = Family<[Label; 3], Histogram, fn() -> Histogram>;
@@ -26,6 +30,8 @@ pub struct CallFigures {
     /// Only with `--metrics=extensive`, because it has a dozen lines per method.
     seconds: Option<Seconds>,
     requests: Family<[(&'static str, String); 2], Counter>,
+    /// The counters of `requests` that were used, by minor version and type. To find one there, four texts are hashed.
+    used: Vec<[OnceLock<Counter>; 2]>,
     healthy: Counter,
     unhealthy: Counter,
     checks: Family<[Label; 3], Counter>,
@@ -41,6 +47,7 @@ impl CallFigures {
             sent_bytes: Counter::default(),
             seconds: extensive.then(seconds),
             requests: Family::default(),
+            used: vec![Default::default(); MINOR_VERSIONS + 1],
             healthy: Counter::default(),
             unhealthy: Counter::default(),
             checks: Family::default(),
@@ -51,11 +58,16 @@ impl CallFigures {
     /// Counts a call from a client with this API version, such as `3.6`.
     pub fn requested(&self, method: &GrpcMethod, client_api_version: Option<&str>) {
         // Each label value is kept for ever, so a client must not be able to add any text.
-        let version = client_api_version.filter(|text| is_version(text));
-        let version = version.unwrap_or("unknown").to_owned();
-        let kind = if method.kind == "unary" { "unary" } else { "stream" };
-        let labels = [("client_api_version", version), ("type", kind.to_owned())];
-        self.requests.get_or_create(&labels).inc();
+        let minor = client_api_version.and_then(minor_version);
+        let is_unary = method.kind == "unary";
+        let counter = || {
+            let version = minor.map_or_else(|| "unknown".to_owned(), |minor| format!("3.{minor}"));
+            let kind = if is_unary { "unary" } else { "stream" };
+            let labels = [("client_api_version", version), ("type", kind.to_owned())];
+            self.requests.get_or_create(&labels).clone()
+        };
+        let used = &self.used[minor.unwrap_or(MINOR_VERSIONS)][usize::from(is_unary)];
+        used.get_or_init(counter).inc();
     }
 
     /// Records the duration of a call.
@@ -108,10 +120,11 @@ impl CallFigures {
     }
 }
 
-/// Whether the text is `3.` and one or two digits.
-fn is_version(text: &str) -> bool {
-    let minor = text.strip_prefix("3.").unwrap_or_default();
-    (1..=2).contains(&minor.len()) && minor.bytes().all(|byte| byte.is_ascii_digit())
+/// The minor version, if the text is `3.` and one or two digits.
+fn minor_version(text: &str) -> Option<usize> {
+    let minor = text.strip_prefix("3.")?;
+    let is_plain = minor.len() <= 2 && minor.bytes().all(|byte| byte.is_ascii_digit());
+    minor.parse().ok().filter(|_| is_plain)
 }
 
 #[cfg(test)]
@@ -120,11 +133,11 @@ mod tests {
 
     #[test]
     fn versions_are_few() {
-        for good in ["3.0", "3.6", "3.10"] {
-            assert!(is_version(good), "{good}");
+        for (good, minor) in [("3.0", 0), ("3.6", 6), ("3.99", MINOR_VERSIONS - 1)] {
+            assert_eq!(minor_version(good), Some(minor));
         }
         for bad in ["", "3", "3.", "3.x", "3.6.1", "3.100", "3. 6", "2.3"] {
-            assert!(!is_version(bad), "{bad}");
+            assert_eq!(minor_version(bad), None, "{bad}");
         }
     }
 }
