@@ -201,6 +201,11 @@ impl State {
         rows
     }
 
+    /// Asks the store to finish the checkpoint in flight without pauses.
+    pub fn hurry_checkpoint(&self) {
+        self.shared.history.hurry_checkpoint();
+    }
+
     /// Tells the state that this checkpoint is durable: its blocks can leave memory, and those it freed are forgotten.
     pub fn checkpointed(&mut self, meta: &Meta) {
         self.shared.history.checkpointed(meta.sequence);

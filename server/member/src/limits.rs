@@ -54,6 +54,10 @@ pub const CHECKPOINT_BYTES: u64 = 8 << 20;
 /// is slower than the clients does not fill the memory.
 pub const UNSEALED_BYTES_MAX: u64 = 2 * CHECKPOINT_BYTES;
 
+/// Bytes of such changes from which the checkpoint in flight makes no more pauses. Its pauses keep writes quick, but
+/// beyond [`UNSEALED_BYTES_MAX`] they would stop them.
+pub(crate) const UNSEALED_BYTES_URGENT: u64 = CHECKPOINT_BYTES + CHECKPOINT_BYTES / 4;
+
 /// A changed state is checkpointed at least this often, so that a start has little to replay.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 

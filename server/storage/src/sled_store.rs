@@ -89,6 +89,8 @@ pub struct SledStore {
     unfinished: AtomicBool,
     /// Set by the first error of the device: from then on, earlier syncs are no longer certain.
     failed: AtomicBool,
+    /// Whether the commit in progress makes no more pauses.
+    is_hurried: AtomicBool,
 }
 
 impl SledStore {
@@ -125,6 +127,13 @@ impl SledStore {
     #[cfg(any(test, feature = "testing"))]
     pub fn commit_without_meta(&self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
         commit::records(self, checkpoint).map(drop)
+    }
+
+    /// Pauses, so that other work can use device and processors.
+    fn rest(&self, length: Duration) {
+        if !self.is_hurried.load(Ordering::Relaxed) {
+            (self.options.rest)(length);
+        }
     }
 
     fn sequence(&self) -> u64 {
@@ -204,10 +213,15 @@ impl CheckpointStore for SledStore {
             return Err(StoreError::Failed("an earlier commit failed".to_owned()));
         }
         let result = commit::run(self, checkpoint);
+        self.is_hurried.store(false, Ordering::Relaxed);
         if matches!(result, Err(StoreError::Failed(_))) {
             self.failed.store(true, Ordering::Release);
         }
         result
+    }
+
+    fn hurry(&self) {
+        self.is_hurried.store(true, Ordering::Relaxed);
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {

@@ -35,6 +35,7 @@ struct Device {
     unfinished: Option<Checkpoint>,
     fault: Option<Fault>,
     commits: u64,
+    was_hurried: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -54,6 +55,11 @@ impl MemStore {
     pub fn crash(&self) -> Self {
         let committed = self.lock().committed.clone();
         Self { device: Mutex::new(Device { committed, ..Device::default() }) }
+    }
+
+    /// Whether this store was ever told to hurry.
+    pub fn was_hurried(&self) -> bool {
+        self.lock().was_hurried
     }
 
     /// Makes the next commit fail in this way.
@@ -136,6 +142,10 @@ impl CheckpointStore for MemStore {
         device.committed = next;
         device.commits += 1;
         Ok(())
+    }
+
+    fn hurry(&self) {
+        self.lock().was_hurried = true;
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {

@@ -3,6 +3,8 @@
 //! The reader trusts no input. It compares every length with the remaining bytes before using it, and accepts only the
 //! shortest form of a varint. It returns slices of the input, never copies.
 
+use std::ops::{Deref, Range};
+
 use bytes::Bytes;
 
 use super::DecodeError;
@@ -121,25 +123,16 @@ pub(crate) fn varint_len(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Decodes one value from front to back.
+/// Decodes one value from front to back. Borrowed input saves counting references, for a caller that keeps no slices.
 #[derive(Debug)]
-pub(crate) struct Reader {
-    input: Bytes,
+pub(crate) struct Reader<I = Bytes> {
+    input: I,
     position: usize,
 }
 
-impl Reader {
-    pub(crate) fn new(input: Bytes) -> Self {
+impl<I: Deref<Target = [u8]>> Reader<I> {
+    pub(crate) fn new(input: I) -> Self {
         Self { input, position: 0 }
-    }
-
-    /// Checks the version byte first.
-    pub(crate) fn versioned(input: Bytes, version: u8) -> Result<Self, DecodeError> {
-        let mut reader = Self::new(input);
-        match reader.u8()? {
-            found if found == version => Ok(reader),
-            found => Err(DecodeError::Version { found }),
-        }
     }
 
     /// Checks that no bytes remain.
@@ -160,14 +153,6 @@ impl Reader {
         Ok(byte)
     }
 
-    pub(crate) fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
-        match self.u8()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            found => Err(DecodeError::Tag { what, found }),
-        }
-    }
-
     pub(crate) fn u64(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0_u64;
         for place in 0..VARINT_BYTES_MAX {
@@ -185,6 +170,40 @@ impl Reader {
         Err(DecodeError::Varint)
     }
 
+    /// Skips bytes that have their length in front, and returns where they are in the input.
+    pub(crate) fn span(&mut self) -> Result<Range<usize>, DecodeError> {
+        let length = self.u64()?;
+        self.skip(length)
+    }
+
+    fn skip(&mut self, length: u64) -> Result<Range<usize>, DecodeError> {
+        let length = usize::try_from(length).map_err(|_| DecodeError::Short)?;
+        if length > self.remaining() {
+            return Err(DecodeError::Short);
+        }
+        self.position += length;
+        Ok(self.position - length..self.position)
+    }
+}
+
+impl Reader {
+    /// Checks the version byte first.
+    pub(crate) fn versioned(input: Bytes, version: u8) -> Result<Self, DecodeError> {
+        let mut reader = Self::new(input);
+        match reader.u8()? {
+            found if found == version => Ok(reader),
+            found => Err(DecodeError::Version { found }),
+        }
+    }
+
+    pub(crate) fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
+        match self.u8()? {
+            0 => Ok(false),
+            1 => Ok(true),
+            found => Err(DecodeError::Tag { what, found }),
+        }
+    }
+
     pub(crate) fn u32(&mut self) -> Result<u32, DecodeError> {
         u32::try_from(self.u64()?).map_err(|_| DecodeError::Varint)
     }
@@ -196,13 +215,8 @@ impl Reader {
 
     /// The next `length` bytes, as a slice of the input.
     pub(crate) fn take(&mut self, length: u64) -> Result<Bytes, DecodeError> {
-        let length = usize::try_from(length).map_err(|_| DecodeError::Short)?;
-        if length > self.remaining() {
-            return Err(DecodeError::Short);
-        }
-        let slice = self.input.slice(self.position..self.position + length);
-        self.position += length;
-        Ok(slice)
+        let span = self.skip(length)?;
+        Ok(self.input.slice(span))
     }
 
     pub(crate) fn bytes(&mut self) -> Result<Bytes, DecodeError> {

@@ -265,13 +265,13 @@ enum Piece {
 
 impl Parts {
     fn seal(&mut self) {
-        let records = std::mem::take(&mut self.open);
         self.open_bytes = 0;
         let dead = std::mem::take(&mut self.open_dead);
-        let Some(first) = records.first().map(|record| record.change) else { return };
-        let block = Arc::new(Block::seal(&records));
+        let Some(first) = self.open.first().map(|record| record.change) else { return };
+        let block = Arc::new(Block::seal(&self.open));
         let id = BlockId { first, sequence: self.sequence };
-        let records = u8::try_from(records.len()).expect("a block holds 16 records at most");
+        let records = u8::try_from(self.open.len()).expect("a block holds 16 records at most");
+        self.open.clear();
         self.directory.push(Slot { id, records, dead, has_row: false });
         self.sealed_bytes += block.bytes().len() as u64;
         self.sealed.insert(first, block);

@@ -300,9 +300,9 @@ impl KeyIndex {
 impl KeyEntry {
     /// Adds the newest change and returns the one that it replaces.
     fn push(&mut self, version: Version, latest: Latest) -> (Version, Latest) {
-        if self.older.is_empty() {
-            // Most keys have few versions; the default of four would cost 64 bytes each.
-            self.older.reserve_exact(1);
+        if self.older.len() == self.older.capacity() {
+            // Most keys have few versions, and all keys together may have millions: doubling would waste much.
+            self.older.reserve_exact(1 + self.older.len() / 4);
         }
         self.older.push(self.newest);
         (std::mem::replace(&mut self.newest, version), std::mem::replace(&mut self.latest, latest))

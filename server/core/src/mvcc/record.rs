@@ -4,6 +4,8 @@
 //! Fields are in the order of their numbers; zero and empty ones are left out. So equal changes have equal bytes on
 //! every member, and HashKV equals etcd's. A tombstone contains only the key.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -32,6 +34,16 @@ pub(crate) struct Record {
     pub(crate) bytes: Bytes,
 }
 
+/// The fields of a record, with the places of key and value in its bytes.
+#[derive(Debug, Default)]
+pub(crate) struct Fields {
+    pub(crate) key: Range<usize>,
+    pub(crate) create_revision: Revision,
+    pub(crate) version: i64,
+    pub(crate) value: Range<usize>,
+    pub(crate) lease: LeaseId,
+}
+
 impl Record {
     /// A put. The bytes are copied, because a slice would keep the whole log entry in memory.
     pub(crate) fn put(change: ChangeId, kv: &KeyValue) -> Self {
@@ -47,13 +59,18 @@ impl Record {
 
     /// The key, and for a put all other fields. A tombstone has its own revision as mod revision, as events do.
     pub(crate) fn key_value(&self) -> Result<KeyValue, DecodeError> {
-        let mut kv = decode(self.bytes.clone())?;
-        if self.tombstone {
-            kv.mod_revision = self.change.main;
-        } else if kv.mod_revision != self.change.main {
+        let Fields { key, create_revision, version, value, lease } = self.fields()?;
+        let (key, value) = (self.bytes.slice(key), self.bytes.slice(value));
+        Ok(KeyValue { key, create_revision, mod_revision: self.change.main, version, value, lease })
+    }
+
+    /// The same without slices, which take longer to make than the rest.
+    pub(crate) fn fields(&self) -> Result<Fields, DecodeError> {
+        let (fields, mod_revision) = decode(&self.bytes)?;
+        if !self.tombstone && mod_revision != self.change.main {
             return Err(DecodeError::Contradiction("a record's revision is not its place"));
         }
-        Ok(kv)
+        Ok(fields)
     }
 
     /// This record's share of the live hash.
@@ -120,9 +137,10 @@ fn put_number(buffer: &mut Vec<u8>, tag: u8, value: i64) {
     }
 }
 
-fn decode(bytes: Bytes) -> Result<KeyValue, DecodeError> {
+/// Returns the fields and the mod revision.
+fn decode(bytes: &[u8]) -> Result<(Fields, Revision), DecodeError> {
     let mut input = Reader::new(bytes);
-    let mut kv = KeyValue::default();
+    let (mut kv, mut mod_revision) = (Fields::default(), Revision::default());
     let mut last = 0;
     while input.remaining() > 0 {
         let tag = input.u8()?;
@@ -131,16 +149,16 @@ fn decode(bytes: Bytes) -> Result<KeyValue, DecodeError> {
         }
         last = tag;
         match tag {
-            KEY => kv.key = input.bytes()?,
+            KEY => kv.key = input.span()?,
             CREATE => kv.create_revision = Revision(input.u64()?.cast_signed()),
-            MOD => kv.mod_revision = Revision(input.u64()?.cast_signed()),
+            MOD => mod_revision = Revision(input.u64()?.cast_signed()),
             VERSION => kv.version = input.u64()?.cast_signed(),
-            VALUE => kv.value = input.bytes()?,
+            VALUE => kv.value = input.span()?,
             LEASE => kv.lease = LeaseId(input.u64()?.cast_signed()),
             found => return Err(DecodeError::Tag { what: "record field", found }),
         }
     }
-    Ok(kv)
+    Ok((kv, mod_revision))
 }
 
 #[cfg(test)]

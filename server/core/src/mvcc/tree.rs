@@ -218,7 +218,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
                 }
                 Err(at) => {
                     let live = i64::from(value.is_live());
-                    let split = self.place(at, (Arc::from(key), value), Self::leaf_mut);
+                    let split = Self::place(entries, at, (Arc::from(key), value), Self::Leaf);
                     Inserted { live, split, merged: None }
                 }
             },
@@ -233,7 +233,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
                 }
                 if let Some(right) = inserted.split.take() {
                     children[at].live -= right.live;
-                    inserted.split = self.place(at + 1, *right, Self::inner_mut);
+                    inserted.split = Self::place(children, at + 1, *right, Self::Inner);
                 }
                 inserted
             }
@@ -242,25 +242,28 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
 
     /// Inserts an item at its position, and splits the node first if it is full.
     fn place<T: Keyed>(
-        &mut self,
+        items: &mut Items<T, MAX>,
         at: usize,
         item: T,
-        items: impl Fn(&mut Self) -> &mut Items<T, MAX>,
+        node: fn(Items<T, MAX>) -> Self,
     ) -> Option<Box<Child<V, MAX>>> {
-        if items(self).len() < MAX {
-            items(self).insert(at, item);
+        if items.len() < MAX {
+            items.insert(at, item);
             return None;
         }
         // If a key is appended, more will probably follow: keep most items in the left node, or ascending keys would
         // leave it half empty.
-        let middle = if at == MAX { MAX - Self::MIN } else { MAX / 2 };
-        let mut right = self.split_off(middle);
-        if at <= middle {
-            items(self).insert(at, item);
+        let mut right = if at == MAX {
+            items.split_off_growing(MAX - Self::MIN)
         } else {
-            items(&mut right).insert(at - middle, item);
+            items.split_off(MAX / 2)
+        };
+        if at <= items.len() {
+            items.insert(at, item);
+        } else {
+            right.insert(at - items.len(), item);
         }
-        Some(Box::new(right.into_child()))
+        Some(Box::new(node(right).into_child()))
     }
 
     /// Changes an entry; returns the result of `change` and the difference in live entries.
@@ -328,20 +331,6 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
         match self {
             Self::Leaf(entries) => &entries[0].0,
             Self::Inner(children) => &children[0].low,
-        }
-    }
-
-    fn leaf_mut(&mut self) -> &mut Entries<V, MAX> {
-        match self {
-            Self::Leaf(entries) => entries,
-            Self::Inner(_) => unreachable!("asked of leaves and what is split off them"),
-        }
-    }
-
-    fn inner_mut(&mut self) -> &mut Children<V, MAX> {
-        match self {
-            Self::Inner(children) => children,
-            Self::Leaf(_) => unreachable!("asked of inner nodes and what is split off them"),
         }
     }
 

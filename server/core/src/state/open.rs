@@ -167,7 +167,7 @@ impl Recovery<'_> {
         let mut fatal = None;
         let visited = store.blocks(&mut |id, bytes| {
             found += 1;
-            self.block(id, bytes).map_err(|error| {
+            self.block(id, bytes, self.meta.blocks.saturating_sub(found)).map_err(|error| {
                 let text = error.to_string();
                 fatal = Some(error);
                 StoreError::Corrupt(text)
@@ -188,9 +188,10 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    fn block(&mut self, id: BlockId, bytes: Bytes) -> Result<(), Fatal> {
+    /// Reads a block that `later` more follow.
+    fn block(&mut self, id: BlockId, bytes: Bytes, later: u64) -> Result<(), Fatal> {
         let dead = self.dead.remove(&(id.first, id.sequence)).unwrap_or(0);
-        let block = self.shared.history.recover(id, bytes, dead)?;
+        let block = self.shared.history.recover(id, bytes, dead, later)?;
         let mut keys = self.shared.write();
         for (place, record) in (0_u8..).zip(block.records()) {
             let change = record.change;
@@ -245,7 +246,7 @@ impl Recovery<'_> {
 
 fn index(keys: &mut Keys, record: &Record, place: u8) -> Result<(), Fatal> {
     let kv = record
-        .key_value()
+        .fields()
         .map_err(|error| Fatal::Store(format!("record {}: {error}", record.change)))?;
     let version = Version::new(record.change, place, record.tombstone, record.bytes.len());
     let latest = if record.tombstone {
@@ -258,6 +259,6 @@ fn index(keys: &mut Keys, record: &Record, place: u8) -> Result<(), Fatal> {
             row_hash: record.live_hash(),
         }
     };
-    keys.index.push(&kv.key, version, latest);
+    keys.index.push(&record.bytes[kv.key], version, latest);
     Ok(())
 }

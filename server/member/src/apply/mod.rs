@@ -41,7 +41,9 @@ pub(crate) use self::rhythm::Rhythm;
 use crate::apply::feed::{Changes, Feed};
 use crate::apply::lease_clock::LeaseClock;
 use crate::apply::state_samples::Samples;
-use crate::limits::{APPLY_SLICE_ENTRIES, CHECKPOINT_BYTES, UNSEALED_BYTES_MAX};
+use crate::limits::{
+    APPLY_SLICE_ENTRIES, CHECKPOINT_BYTES, UNSEALED_BYTES_MAX, UNSEALED_BYTES_URGENT,
+};
 use crate::threads::{Threads, Worker, drop_aside, serve_queue};
 
 /// How much work may wait for the applier. openraft has one batch in flight; checkpoints and ticks are few.
@@ -336,6 +338,9 @@ impl ApplyWorker {
             for (reply, applied) in answers.drain(..) {
                 reply(applied);
             }
+        }
+        if self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_URGENT {
+            self.state.hurry_checkpoint();
         }
         Ok(())
     }

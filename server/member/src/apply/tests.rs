@@ -19,6 +19,7 @@ use crate::limits::STATE_SAMPLES_KEPT;
 
 struct Scene {
     applier: Applier,
+    store: Arc<MemStore>,
     checkpoints: std::sync::mpsc::Receiver<(u64, Checkpoint)>,
     reasons: std::sync::mpsc::Receiver<String>,
 }
@@ -34,14 +35,15 @@ fn scene(entries_max: u64) -> Scene {
     let send = Box::new(move |generation, cut| checkpoint.send((generation, cut)).unwrap());
     let fatal = Box::new(move |text| reason.send(text).unwrap());
     let leases = LeaseClock::new(Duration::from_secs(1));
-    let state = empty_state();
+    let store = Arc::new(MemStore::new());
+    let state = State::open(Arc::clone(&store) as _, Options::DEFAULT).unwrap();
     let meters = kvd_telemetry::metrics::Meters::default().apply;
     let followers =
         Followers { leases, samples: Samples::new(4), meters, traces: Traces::default() };
     let applier =
         Applier::start(Threads::Os, state, send, Rhythm::alone(entries_max), fatal, followers)
             .unwrap();
-    Scene { applier, checkpoints, reasons }
+    Scene { applier, store, checkpoints, reasons }
 }
 
 fn entry(index: u64, proposal: Option<&'static [u8]>) -> (Entry, Option<Reply>) {
@@ -165,4 +167,18 @@ async fn quick_entries_lead_to_checkpoints_too() {
 async fn the_caller_applies_nothing_during_a_slow_read() {
     let (scene, commands) = (scene(u64::MAX), [Command::Put(put())]);
     assert_eq!(scene.applier.beside_slow_read(applied_here(&scene, &commands)).await, 0);
+}
+
+#[tokio::test]
+async fn a_slow_checkpoint_is_hurried_before_writes_must_wait_for_it() {
+    let scene = scene(u64::MAX);
+    let large = Command::Put(Put { value: vec![0; 1 << 20].into(), ..put() });
+    let proposal = Some(encode_proposal(&Proposal::internal(large)));
+    for megabytes in 1..UNSEALED_BYTES_MAX >> 20 {
+        let entry = Entry { proposal: proposal.clone(), ..entry(megabytes, None).0 };
+        scene.applier.apply(vec![(entry, None)]).await.unwrap();
+        let is_urgent = megabytes << 20 >= UNSEALED_BYTES_URGENT;
+        assert_eq!(scene.store.was_hurried(), is_urgent, "{megabytes} MiB");
+    }
+    assert!(scene.store.was_hurried());
 }

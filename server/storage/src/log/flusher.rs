@@ -237,6 +237,7 @@ impl Flusher {
         // A full segment has no room for a record, but callers that wait without a record are still told.
         let begun = Instant::now();
         let (work, committed, since) = self.take_work(self.room().unwrap_or(0), idle);
+        written.entries.reserve(work.len());
         for work in work {
             self.encode(work, &mut frame, written);
         }
@@ -290,8 +291,7 @@ impl Flusher {
                 active.file.write_durably(bytes, active.end)
             }
         };
-        let path = self.folder.segment(active.seq);
-        let describe = |source| failed("write", &path, source);
+        let describe = |source| failed("write", &self.folder.segment(active.seq), source);
         if !has_space(write(), describe)? {
             let make_room = self.shared.hooks().full.clone();
             let has_room = make_room.is_some_and(|make_room| make_room(bytes.len() as u64));

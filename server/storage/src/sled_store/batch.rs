@@ -62,7 +62,7 @@ impl Batch {
         commit::assert_room(store, self.bytes)?;
         let is_small = |value: &IVec| value.len() <= SMALL_BYTES;
         // There may be tens of thousands of rows and marks.
-        let mut throttle = Throttle::new(&store.options);
+        let mut throttle = Throttle::new(store);
         for (key, value) in &self.items {
             let first = if is_small(value) { value.clone() } else { IVec::default() };
             store.tree.insert(key, first).map_err(failed)?;

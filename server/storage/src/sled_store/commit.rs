@@ -117,7 +117,7 @@ pub(super) fn flush(store: &SledStore) -> Result<(), StoreError> {
     store.tree.flush().map_err(failed)?;
     let took = begin.elapsed();
     (store.options.flushed)(took);
-    (store.options.rest)(took);
+    store.rest(took);
     Ok(())
 }
 
@@ -241,7 +241,7 @@ fn plan_rows(
     // If an id was changed several times, the last change counts.
     let changes: BTreeMap<(Table, &Bytes), &Option<Bytes>> =
         checkpoint.rows.iter().map(|(table, id, row)| ((*table, id), row)).collect();
-    let mut throttle = Throttle::new(&store.options);
+    let mut throttle = Throttle::new(store);
     for ((table, id), row) in changes {
         if id.len() > keys::ROW_ID_BYTES_MAX {
             return Err(StoreError::Corrupt(format!("a row's id has {} bytes", id.len())));

@@ -5,11 +5,13 @@
 //! bit destroyed the newest meta, the previous checkpoint would silently come back.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Write};
+use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write};
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 
 use crc32c::crc32c;
 use rustix::fs::{Advice, fadvise};
@@ -106,12 +108,26 @@ fn witness_text(sequence: u64) -> String {
 pub(crate) fn read_through(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.is_file() {
-            let mut file = BufReader::with_capacity(READ_BYTES, File::open(path)?);
-            io::copy(&mut file, &mut io::sink())?;
+        if !path.is_file() {
+            continue;
         }
+        // If the data is not cached, two threads take little more than half the time.
+        let middle = path.metadata()?.len() / 2;
+        thread::scope(|scope| {
+            let first =
+                thread::Builder::new().spawn_scoped(scope, || read_part(&path, 0, middle))?;
+            read_part(&path, middle, u64::MAX)?;
+            first.join().unwrap_or_else(|panic| resume_unwind(panic))
+        })?;
     }
     Ok(())
+}
+
+fn read_part(path: &Path, from: u64, bytes_max: u64) -> io::Result<()> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(from))?;
+    let mut part = BufReader::with_capacity(READ_BYTES, file.take(bytes_max));
+    io::copy(&mut part, &mut io::sink()).map(drop)
 }
 
 /// Bytes that a directory's files occupy on the device.

@@ -200,6 +200,7 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
         is_compacted: AtomicBool::new(false),
         unfinished: AtomicBool::new(false),
         failed: AtomicBool::new(false),
+        is_hurried: AtomicBool::new(false),
     })
 }
 

@@ -40,6 +40,19 @@ fn garbage_goes_record_first_and_mark_later() {
 }
 
 #[test]
+fn a_hurried_commit_makes_no_pauses_but_the_next_one_does() {
+    let folder = tempfile::tempdir().unwrap();
+    let (pause, pauses) = std::sync::mpsc::channel();
+    let rest = Box::new(move |length| pause.send(length).unwrap());
+    let store = SledStore::open(folder.path(), StoreOptions { rest, ..options() }).unwrap();
+    store.hurry();
+    store.commit(&checkpoint(1).block(2, "two").blocks(1).build()).unwrap();
+    assert_eq!(pauses.try_iter().count(), 0);
+    store.commit(&checkpoint(2).block(3, "three").blocks(2).build()).unwrap();
+    assert_ne!(pauses.try_iter().count(), 0);
+}
+
+#[test]
 fn one_mark_speaks_for_a_run() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path());

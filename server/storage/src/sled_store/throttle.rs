@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::StoreOptions;
+use super::SledStore;
 
 /// Work between two pauses: shorter than the time slice after which a scheduler runs other threads.
 const STRETCH: Duration = Duration::from_micros(500);
@@ -19,15 +19,15 @@ const RESTS_MAX: Duration = Duration::from_millis(500);
 
 /// The pauses of one piece of work.
 pub(super) struct Throttle<'a> {
-    options: &'a StoreOptions,
+    store: &'a SledStore,
     since: Instant,
     left: Duration,
 }
 
 impl<'a> Throttle<'a> {
     /// Starts the work.
-    pub(super) fn new(options: &'a StoreOptions) -> Self {
-        Self { options, since: Instant::now(), left: RESTS_MAX }
+    pub(super) fn new(store: &'a SledStore) -> Self {
+        Self { store, since: Instant::now(), left: RESTS_MAX }
     }
 
     /// To be called after each short step; pauses if it is time.
@@ -38,7 +38,7 @@ impl<'a> Throttle<'a> {
         }
         let rest = self.left.min(REST * worked);
         self.left -= rest;
-        (self.options.rest)(rest);
+        self.store.rest(rest);
         self.since = Instant::now();
     }
 }

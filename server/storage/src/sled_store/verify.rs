@@ -4,7 +4,7 @@
 //! match the meta. An opened store is verified once: by the visits of its reader, and by a scan of the records that
 //! were not visited.
 //!
-//! A start waits for this, so two threads share the work: during a visit, one reads the next records ahead; of blocks
+//! A start waits for this, so two threads share the work: during a visit, one reads the next items ahead; of blocks
 //! that are not visited, each thread verifies one half.
 
 use std::collections::BTreeSet;
@@ -24,8 +24,11 @@ use super::{SledStore, failed, garbage, items};
 
 type Visit<'a> = &'a mut dyn FnMut(Name, Bytes) -> Result<(), StoreError>;
 
-/// Number of records that the visitor gets at a time, because waking a thread costs more than a record.
-const BATCH_RECORDS: usize = 32;
+/// A key of the tree with its value.
+type Item = Result<(sled::IVec, sled::IVec), StoreError>;
+
+/// Number of items that the visitor's thread gets at a time, because waking a thread costs more than an item.
+const BATCH_ITEMS: usize = 32;
 
 /// Number of batches that are read ahead of the visitor: about a megabyte.
 const READ_AHEAD: usize = 6;
@@ -87,29 +90,19 @@ pub(super) fn visit(store: &SledStore, kind: u8, visit: Visit<'_>) -> Result<(),
         return Ok(());
     };
     let (dead, _) = garbage_until(&store.tree, meta.sequence)?;
-    let (records, read) = mpsc::sync_channel(READ_AHEAD);
-    let (found, visited) = beside(
-        || {
-            // Dropped when the scan ends, which also ends the visit.
-            let records = records;
-            let mut batch = Vec::new();
-            let ended = |_| StoreError::Failed("the visit ended early".to_owned());
-            let found =
-                scan(&store.tree, all(kind), meta.sequence, &dead, &mut |name, payload| {
-                    batch.push((name, payload));
-                    if batch.len() < BATCH_RECORDS {
-                        return Ok(());
-                    }
-                    records.send(std::mem::take(&mut batch)).map_err(ended)
-                })?;
-            records.send(batch).map_err(ended)?;
-            Ok(found)
-        },
-        || read.into_iter().flatten().try_for_each(|(name, payload)| visit(name, payload)),
-    );
-    // If the visitor failed, the scan failed only because of that.
-    visited?;
-    let found = found?;
+    let (batches, read) = mpsc::sync_channel(READ_AHEAD);
+    let read_ahead = move || {
+        let mut items = in_pages(&store.tree, all(kind));
+        loop {
+            let batch: Vec<Item> = items.by_ref().take(BATCH_ITEMS).collect();
+            // The scan ends at the first error, and takes no more batches then.
+            if batch.is_empty() || batches.send(batch).is_err() {
+                return;
+            }
+        }
+    };
+    let scanned = || scan(read.into_iter().flatten(), meta.sequence, &dead, visit);
+    let found = beside(read_ahead, scanned).1?;
     check_count(kind, &found, &meta)?;
     if let Some(proof) = &mut *store.proof() {
         let part = if kind == keys::BLOCK { &mut proof.blocks } else { &mut proof.rows };
@@ -166,7 +159,7 @@ pub(super) fn prove(
 ) -> Result<(Option<Vec<u8>>, Vec<BlockId>), StoreError> {
     let meta = &covered.meta;
     let (dead, marks_above) = garbage_until(tree, meta.sequence)?;
-    let read = |part| scan(tree, part, meta.sequence, &dead, &mut |_, _| Ok(()));
+    let read = |part| scan(in_pages(tree, part), meta.sequence, &dead, &mut |_, _| Ok(()));
     let blocks = match proof.blocks {
         Some(blocks) => blocks,
         None => {
@@ -196,8 +189,8 @@ pub(super) fn prove(
 /// Verifies the blocks of a store without garbage, on this thread only. This needs less memory than two halves at once,
 /// and less CPU time while a member is serving.
 pub(super) fn prove_blocks(tree: &sled::Db, sequence: u64) -> Result<Proof, StoreError> {
-    let blocks =
-        scan(tree, all(keys::BLOCK), sequence, &Dead::default(), &mut |_name, _block| Ok(()))?;
+    let items = in_pages(tree, all(keys::BLOCK));
+    let blocks = scan(items, sequence, &Dead::default(), &mut |_name, _block| Ok(()))?;
     Ok(Proof { blocks: Some(blocks), ..Proof::default() })
 }
 
@@ -235,7 +228,7 @@ fn all(kind: u8) -> Range<Vec<u8>> {
 fn last_meta(tree: &sled::Db) -> Result<(Option<Covered>, bool), StoreError> {
     let mut last = None;
     let mut cut_short = false;
-    each_record(tree, all(keys::META), &mut |name, _, assembly| {
+    each_record(in_pages(tree, all(keys::META)), &mut |name, _, assembly| {
         let Some(payload) = assembly?.finish() else {
             cut_short = true;
             return Ok(());
@@ -272,7 +265,7 @@ pub(super) fn drop_above(tree: &sled::Db, sequence: u64, from: Vec<u8>) -> Resul
 fn garbage_until(tree: &sled::Db, sequence: u64) -> Result<(Dead, bool), StoreError> {
     let mut dead = Dead::default();
     let (mut runs, mut above) = (Vec::new(), false);
-    each_record(tree, all(keys::GARBAGE), &mut |name, _, assembly| {
+    each_record(in_pages(tree, all(keys::GARBAGE)), &mut |name, _, assembly| {
         let last = assembly?.finish();
         let Name::Garbage { dead: record, sequence: since } = name else { return Ok(()) };
         if since > sequence {
@@ -291,16 +284,15 @@ fn garbage_until(tree: &sled::Db, sequence: u64) -> Result<(Dead, bool), StoreEr
     Ok((dead, above))
 }
 
-/// Visits the live records whose keys are in a range.
+/// Visits the live records among these items.
 fn scan(
-    tree: &sled::Db,
-    keys: Range<Vec<u8>>,
+    items: impl Iterator<Item = Item>,
     sequence: u64,
     dead: &Dead,
     visit: Visit<'_>,
 ) -> Result<ScanResult, StoreError> {
     let mut found = ScanResult::default();
-    each_record(tree, keys, &mut |name, bytes, assembly| {
+    each_record(items, &mut |name, bytes, assembly| {
         if name.sequence() > sequence {
             found.above.get_or_insert_with(|| bytes.to_vec());
         }
@@ -326,9 +318,9 @@ type Each<'a> =
     &'a mut dyn FnMut(Name, &[u8], Result<Assembly, StoreError>) -> Result<(), StoreError>;
 
 /// Groups items into records. Damaged items are passed on, because they do not matter in a garbage record.
-fn each_record(tree: &sled::Db, keys: Range<Vec<u8>>, each: Each<'_>) -> Result<(), StoreError> {
+fn each_record(items: impl Iterator<Item = Item>, each: Each<'_>) -> Result<(), StoreError> {
     let mut current: Option<(Name, Vec<u8>, Result<Assembly, StoreError>)> = None;
-    for item in in_pages(tree, keys) {
+    for item in items {
         let (key, value) = item?;
         let Some((name, chunk)) = Name::parse(&key) else {
             return Err(StoreError::Corrupt(format!("unknown key {}", items::hex(&key))));
@@ -357,10 +349,7 @@ fn each_record(tree: &sled::Db, keys: Range<Vec<u8>>, each: Each<'_>) -> Result<
 pub(super) const PAGE_ITEMS: usize = 8;
 
 /// Returns items in order; pages that were read leave the cache again.
-fn in_pages(
-    tree: &sled::Db,
-    keys: impl RangeBounds<Vec<u8>>,
-) -> impl Iterator<Item = Result<(sled::IVec, sled::IVec), StoreError>> {
+fn in_pages(tree: &sled::Db, keys: impl RangeBounds<Vec<u8>>) -> impl Iterator<Item = Item> {
     let mut items = 0;
     tree.range(keys).map(move |item| {
         let (key, value) = item.map_err(failed)?;

@@ -1,6 +1,6 @@
 //! A cache of blocks read from the store. Beyond a number of bytes, it drops the least recently used blocks.
 //!
-//! It starts with a quarter of its size and grows only when reads miss it, so history that is written and never read
+//! It starts with a sixteenth of its size and grows only when reads miss it, so history that is written and never read
 //! takes little memory.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub(super) struct BlockCache {
 impl BlockCache {
     pub(super) fn new(bytes_max: usize) -> Self {
         let (blocks, by_use) = (BTreeMap::new(), BTreeMap::new());
-        Self { bytes_max, capacity: bytes_max / 4, bytes: 0, clock: 0, blocks, by_use }
+        Self { bytes_max, capacity: bytes_max / 16, bytes: 0, clock: 0, blocks, by_use }
     }
 
     pub(super) fn get(&mut self, id: BlockId) -> Option<Arc<Block>> {
@@ -39,6 +39,13 @@ impl BlockCache {
     pub(super) fn insert_missed(&mut self, id: BlockId, block: Arc<Block>) {
         self.capacity = self.bytes_max.min(self.capacity + block.memory_bytes());
         self.insert(id, block);
+    }
+
+    /// Adds a block, unless the `later` ones that follow it would probably push it out again.
+    pub(super) fn insert_before(&mut self, id: BlockId, block: &Arc<Block>, later: u64) {
+        if later.saturating_mul(block.memory_bytes() as u64) <= self.capacity as u64 {
+            self.insert(id, Arc::clone(block));
+        }
     }
 
     pub(super) fn insert(&mut self, id: BlockId, block: Arc<Block>) {
@@ -85,13 +92,23 @@ mod tests {
 
     #[test]
     fn only_misses_let_the_cache_grow() {
-        let mut cache = BlockCache::new(8 * block(2).1.memory_bytes());
+        let mut cache = BlockCache::new(32 * block(2).1.memory_bytes());
         (2..30).map(block).for_each(|(id, block)| cache.insert(id, block));
         assert_eq!(cache.blocks.len(), 2);
         (2..5).map(block).for_each(|(id, block)| cache.insert_missed(id, block));
         assert_eq!(cache.blocks.len(), 5);
-        (5..20).map(block).for_each(|(id, block)| cache.insert_missed(id, block));
-        assert_eq!(cache.blocks.len(), 8);
+        (30..99).map(block).for_each(|(id, block)| cache.insert_missed(id, block));
+        assert_eq!(cache.blocks.len(), 32);
+    }
+
+    #[test]
+    fn a_start_keeps_the_newest_blocks() {
+        let mut cache = BlockCache::new(32 * block(2).1.memory_bytes());
+        for (later, (id, block)) in (0..8).rev().zip((2..).map(block)) {
+            cache.insert_before(id, &block, later);
+            assert_eq!(cache.blocks.is_empty(), later > 2);
+        }
+        assert!(cache.blocks.keys().copied().eq([block(8).0, block(9).0]));
     }
 
     #[test]

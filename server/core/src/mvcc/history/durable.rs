@@ -80,6 +80,11 @@ impl History {
         part
     }
 
+    /// See [`CheckpointStore::hurry`](crate::checkpoint::CheckpointStore::hurry).
+    pub(crate) fn hurry_checkpoint(&self) {
+        self.store.hurry();
+    }
+
     /// Tells the history that the checkpoint with that sequence is durable, and with it all earlier ones.
     pub(crate) fn checkpointed(&self, sequence: u64) {
         let mut parts = self.parts_mut();
@@ -107,12 +112,14 @@ impl History {
         }
     }
 
-    /// Loads a block of the last checkpoint, with the marks of its dead records, and returns it.
+    /// Loads a block of the last checkpoint, with the marks of its dead records, and returns it. `later` more
+    /// blocks follow.
     pub(crate) fn recover(
         &self,
         id: BlockId,
         bytes: Bytes,
         dead: u16,
+        later: u64,
     ) -> Result<Arc<Block>, Fatal> {
         let block = Arc::new(decode_block(id, bytes)?);
         let mut parts = self.parts_mut();
@@ -128,7 +135,7 @@ impl History {
         }
         parts.directory.push(Slot { id, records, dead, has_row: dead != 0 });
         drop(parts);
-        self.cache().insert(id, Arc::clone(&block));
+        self.cache().insert_before(id, &block, later);
         Ok(block)
     }
 

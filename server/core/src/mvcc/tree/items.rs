@@ -64,7 +64,7 @@ impl<T: Keyed, const MAX: usize> Items<T, MAX> {
         self.heads.copy_within(at..count, at + 1);
         self.heads[at] = head(item.key(), self.shared);
         if count == self.items.capacity() {
-            self.items.reserve_exact(GROWTH);
+            self.items.reserve_exact(GROWTH.min(MAX - count));
         }
         self.items.insert(at, item);
         if !fits {
@@ -83,6 +83,14 @@ impl<T: Keyed, const MAX: usize> Items<T, MAX> {
         self.items.shrink_to_fit();
         self.read_keys();
         Self::new(right)
+    }
+
+    /// The same for a node that grows at its end: the returned items keep the capacity, and need not grow again.
+    pub(super) fn split_off_growing(&mut self, at: usize) -> Self {
+        let left = self.items.drain(..at).collect();
+        let mut right = std::mem::replace(self, Self::new(left));
+        right.read_keys();
+        right
     }
 
     /// Appends all items of the right neighbour.
@@ -140,4 +148,24 @@ fn first_not<T>(items: &[T], is_before: impl Fn(&T) -> bool) -> usize {
         at += 1;
     }
     at
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// With ascending keys, the left part never changes again, so spare room would stay unused for ever.
+    #[test]
+    fn a_node_that_grows_at_its_end_leaves_no_spare_room_behind() {
+        let mut left = Items::<(Arc<[u8]>, ()), 20>::new(Vec::new());
+        for at in 0..20 {
+            left.insert(usize::from(at), (Arc::from([7, at]), ()));
+        }
+        let right = left.split_off_growing(15);
+        assert_eq!((left.len(), left.items.capacity()), (15, 15));
+        assert_eq!((right.len(), right.items.capacity()), (5, 20));
+        assert!(left.finds_all() && right.finds_all());
+    }
 }

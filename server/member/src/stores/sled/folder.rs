@@ -144,6 +144,10 @@ impl CheckpointStore for Home {
         self.folder().store.commit(checkpoint)
     }
 
+    fn hurry(&self) {
+        self.folder().store.hurry();
+    }
+
     fn size_bytes(&self) -> Result<u64, StoreError> {
         self.folder().store.size_bytes()
     }

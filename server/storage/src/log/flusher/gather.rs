@@ -34,7 +34,7 @@ impl Flusher {
     pub(super) fn take_work(&mut self, room: usize, idle: bool) -> Taken {
         let bytes_max = self.options.frame_bytes_max.min(FRAME_BYTES_LIMIT);
         let mut memory = self.shared.memory();
-        let (mut taken, mut bytes, mut voted) = (Vec::new(), 0, false);
+        let (mut taken, mut bytes, mut voted) = (Vec::with_capacity(memory.queue.len()), 0, false);
         while let Some(next) = memory.queue.front() {
             let with_next = bytes + next.bytes();
             let too_many = with_next > bytes_max && bytes > 0;
