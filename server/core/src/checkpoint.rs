@@ -152,8 +152,9 @@ pub trait CheckpointStore: Send + Sync {
     /// Makes the checkpoint durable; when it returns, a crash keeps exactly this checkpoint.
     fn commit(&self, checkpoint: &Checkpoint) -> Result<(), StoreError>;
 
-    /// Writes may soon have to wait for the commit in progress, so it makes no more pauses for their sake. Never blocks.
-    fn hurry(&self) {}
+    /// Writes may soon have to wait for the checkpoint with this sequence, so its commit makes no more pauses. Never
+    /// blocks.
+    fn hurry(&self, _sequence: u64) {}
 
     /// Bytes that the store occupies on disk.
     fn size_bytes(&self) -> Result<u64, StoreError>;

@@ -18,8 +18,8 @@ pub const LEASE_BYTES: u64 = 200;
 /// index wait for the lock.
 pub const INDEX_PAGE_KEYS: usize = 256;
 
-/// Keys that a read looks at before it checks whether to go on. A read from memory stops there, because it runs on the
-/// thread that serves all other requests. Up to this limit it takes less than a millisecond.
+/// Keys that a read looks at before it checks whether to go on. A read from memory stops there, because it runs on a
+/// thread that serves other requests too. Up to this limit it takes less than a millisecond.
 pub const READ_KEYS_AHEAD: usize = 16 * INDEX_PAGE_KEYS;
 
 /// Bytes that a read from memory copies before it stops, for the same reason.

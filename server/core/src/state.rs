@@ -201,9 +201,9 @@ impl State {
         rows
     }
 
-    /// Asks the store to finish the checkpoint in flight without pauses.
+    /// Asks the store to write the last checkpoint without pauses.
     pub fn hurry_checkpoint(&self) {
-        self.shared.history.hurry_checkpoint();
+        self.shared.history.hurry_checkpoint(self.sequence);
     }
 
     /// Tells the state that this checkpoint is durable: its blocks can leave memory, and those it freed are forgotten.

@@ -1,4 +1,4 @@
-//! What answers the requests of a port.
+//! The handlers of a port.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use kvd_member::Client;
 use kvd_member::net::BoxFuture;
 use tower::ServiceExt as _;
 
-/// An answer that is on its way.
+/// A pending response.
 pub type Answer = BoxFuture<'static, Result<Response, Infallible>>;
 
 /// Answers requests; clones share it. A router can do that too, but it allocates several times for each request.

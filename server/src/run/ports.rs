@@ -16,8 +16,7 @@ use crate::listen::{self, Age, ConnectionLimits, ConnectionThreads, Guard, Port,
 use crate::times::Times;
 use crate::{http, service};
 
-/// By default, there is a thread for connections for every so many processors. The others are left to the member's other
-/// threads, and to its neighbours.
+/// Processors per thread for connections, by default. The rest is left to the member's other threads and to its neighbours.
 const PROCESSORS_PER_THREAD: usize = 4;
 
 /// The most threads for connections by default. More could answer faster than consensus commits.

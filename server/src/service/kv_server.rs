@@ -8,6 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
+use kvd_core::outcome::Rejection;
 use kvd_member::Caller;
 use kvd_proto::{Codec, etcdserverpb as pb};
 use prost::Message;
@@ -17,7 +18,7 @@ use tonic::codec::{Codec as _, EncodeBody};
 use super::convert::kv::is_read_only;
 use super::kv::KvService;
 use super::one_message::OneMessage;
-use super::request_id;
+use super::{request_id, status};
 
 /// The service's name.
 pub(super) const NAME: &str = "etcdserverpb.KV";
@@ -37,23 +38,23 @@ pub(super) async fn answer(
         }
         "Put" => {
             caller.request_id = request_id::of(headers)?;
-            kv.put(&caller, decode(message)?).await.map(encode)
+            kv.put(&caller, decode(message)?).await.and_then(encode)
         }
         "Txn" => {
             let txn: pb::TxnRequest = decode(message)?;
             if !is_read_only(&txn) {
                 caller.request_id = request_id::of(headers)?;
             }
-            kv.txn(&caller, txn).await.map(encode)
+            kv.txn(&caller, txn).await.and_then(encode)
         }
         "DeleteRange" => {
             caller.request_id = request_id::of(headers)?;
-            kv.delete_range(&caller, decode(message)?).await.map(encode)
+            kv.delete_range(&caller, decode(message)?).await.and_then(encode)
         }
         "Compact" => {
             caller.request_id = request_id::of(headers)?;
-            // It is rare, and each call would carry its room.
-            Box::pin(kv.compact(&caller, decode(message)?)).await.map(encode)
+            // Boxed, so that the future of each call stays small.
+            Box::pin(kv.compact(&caller, decode(message)?)).await.and_then(encode)
         }
         "RangeStream" => {
             let pieces = kv.range_stream(caller, decode(message)?)?;
@@ -69,9 +70,11 @@ fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn encode(answer: tonic::Response<impl Message>) -> Response {
+fn encode(answer: tonic::Response<impl Message>) -> Result<Response, Status> {
     let (metadata, message, _extensions) = answer.into_parts();
-    respond(metadata.into_headers(), Body::new(OneMessage::of(&message)))
+    let too_large = || status::rejected(Rejection::AnswerTooLarge);
+    let body = OneMessage::of(&message).ok_or_else(too_large)?;
+    Ok(respond(metadata.into_headers(), Body::new(body)))
 }
 
 fn respond(mut headers: HeaderMap, body: Body) -> Response {

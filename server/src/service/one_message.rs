@@ -25,13 +25,14 @@ pub(super) struct OneMessage {
 }
 
 impl OneMessage {
-    /// Encodes a message, which must be smaller than 4 GiB.
-    pub(super) fn of(message: &impl Message) -> Self {
+    /// Encodes a message; `None` if it has 4 GiB or more.
+    pub(super) fn of(message: &impl Message) -> Option<Self> {
         let length = message.encoded_len();
+        let prefix = prefix(u32::try_from(length).ok()?.into());
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-        bytes.extend_from_slice(&prefix(length as u64));
+        bytes.extend_from_slice(&prefix);
         message.encode_raw(&mut bytes);
-        Self { message: Some(bytes.into()), ended: false }
+        Some(Self { message: Some(bytes.into()), ended: false })
     }
 
     /// Puts a message together. `middle` has `room` free bytes, followed by encoded fields; `before` and `behind` are
@@ -148,6 +149,16 @@ mod tests {
                 assert_eq!(body.collect().await.unwrap().to_bytes(), bytes);
             }
         }
+    }
+
+    #[test]
+    fn a_message_whose_length_does_not_fit_its_prefix_is_refused() {
+        let kv =
+            kvd_proto::mvccpb::KeyValue { value: vec![0; 1 << 20].into(), ..Default::default() };
+        let of = |keys| {
+            OneMessage::of(&RangeResponse { kvs: vec![kv.clone(); keys], ..Default::default() })
+        };
+        assert!(of(1).is_some() && of(4096).is_none());
     }
 
     #[tokio::test]

@@ -74,7 +74,7 @@ struct Incoming<B> {
 }
 
 impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
-    /// The next so many bytes; `None` if the request ends before.
+    /// The next `length` bytes; `None` if the request ends before.
     async fn take(&mut self, length: usize) -> Result<Option<Bytes>, Status> {
         let mut joined = BytesMut::new();
         while joined.len() + self.unread.len() < length {

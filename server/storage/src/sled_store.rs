@@ -89,8 +89,10 @@ pub struct SledStore {
     unfinished: AtomicBool,
     /// Set by the first error of the device: from then on, earlier syncs are no longer certain.
     failed: AtomicBool,
-    /// Whether the commit in progress makes no more pauses.
-    is_hurried: AtomicBool,
+    /// Sequence of the last commit that has begun.
+    committing: AtomicU64,
+    /// Sequence of the last commit that is to make no pauses.
+    hurried: AtomicU64,
 }
 
 impl SledStore {
@@ -131,7 +133,7 @@ impl SledStore {
 
     /// Pauses, so that other work can use device and processors.
     fn rest(&self, length: Duration) {
-        if !self.is_hurried.load(Ordering::Relaxed) {
+        if self.hurried.load(Ordering::Relaxed) != self.committing.load(Ordering::Relaxed) {
             (self.options.rest)(length);
         }
     }
@@ -212,16 +214,16 @@ impl CheckpointStore for SledStore {
         if self.failed.load(Ordering::Acquire) {
             return Err(StoreError::Failed("an earlier commit failed".to_owned()));
         }
+        self.committing.store(checkpoint.meta.sequence, Ordering::Relaxed);
         let result = commit::run(self, checkpoint);
-        self.is_hurried.store(false, Ordering::Relaxed);
         if matches!(result, Err(StoreError::Failed(_))) {
             self.failed.store(true, Ordering::Release);
         }
         result
     }
 
-    fn hurry(&self) {
-        self.is_hurried.store(true, Ordering::Relaxed);
+    fn hurry(&self, sequence: u64) {
+        self.hurried.store(sequence, Ordering::Relaxed);
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {

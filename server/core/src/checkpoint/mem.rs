@@ -35,7 +35,7 @@ struct Device {
     unfinished: Option<Checkpoint>,
     fault: Option<Fault>,
     commits: u64,
-    was_hurried: bool,
+    hurried: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -57,9 +57,9 @@ impl MemStore {
         Self { device: Mutex::new(Device { committed, ..Device::default() }) }
     }
 
-    /// Whether this store was ever told to hurry.
-    pub fn was_hurried(&self) -> bool {
-        self.lock().was_hurried
+    /// The last checkpoint that this store was told to hurry.
+    pub fn hurried(&self) -> Option<u64> {
+        self.lock().hurried
     }
 
     /// Makes the next commit fail in this way.
@@ -144,8 +144,8 @@ impl CheckpointStore for MemStore {
         Ok(())
     }
 
-    fn hurry(&self) {
-        self.lock().was_hurried = true;
+    fn hurry(&self, sequence: u64) {
+        self.lock().hurried = Some(sequence);
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {

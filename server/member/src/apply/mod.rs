@@ -339,9 +339,7 @@ impl ApplyWorker {
                 reply(applied);
             }
         }
-        if self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_URGENT {
-            self.state.hurry_checkpoint();
-        }
+        self.hurry_if_urgent();
         Ok(())
     }
 
@@ -374,6 +372,13 @@ impl ApplyWorker {
         self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_MAX
     }
 
+    /// Ends the pauses of the checkpoint in flight, if entries would soon have to wait for it.
+    fn hurry_if_urgent(&self) {
+        if self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_URGENT {
+            self.state.hurry_checkpoint();
+        }
+    }
+
     fn is_checkpoint_due(&self) -> bool {
         let (applied, (_, members)) = (self.state.applied().index, self.state.membership());
         self.state.unsealed_bytes() >= CHECKPOINT_BYTES
@@ -392,6 +397,7 @@ impl ApplyWorker {
         let meta = checkpoint.meta.clone();
         self.checkpoint_in_flight = true;
         (self.send_checkpoint)(self.generation, checkpoint);
+        self.hurry_if_urgent();
         Some(meta)
     }
 }

@@ -169,16 +169,28 @@ async fn the_caller_applies_nothing_during_a_slow_read() {
     assert_eq!(scene.applier.beside_slow_read(applied_here(&scene, &commands)).await, 0);
 }
 
+/// A put of one MiB.
+fn large_entry(index: u64) -> (Entry, Option<Reply>) {
+    let large = Command::Put(Put { value: vec![0; 1 << 20].into(), ..put() });
+    let proposal = Some(encode_proposal(&Proposal::internal(large)));
+    (Entry { proposal, ..entry(index, None).0 }, None)
+}
+
 #[tokio::test]
 async fn a_slow_checkpoint_is_hurried_before_writes_must_wait_for_it() {
     let scene = scene(u64::MAX);
-    let large = Command::Put(Put { value: vec![0; 1 << 20].into(), ..put() });
-    let proposal = Some(encode_proposal(&Proposal::internal(large)));
     for megabytes in 1..UNSEALED_BYTES_MAX >> 20 {
-        let entry = Entry { proposal: proposal.clone(), ..entry(megabytes, None).0 };
-        scene.applier.apply(vec![(entry, None)]).await.unwrap();
+        scene.applier.apply(vec![large_entry(megabytes)]).await.unwrap();
         let is_urgent = megabytes << 20 >= UNSEALED_BYTES_URGENT;
-        assert_eq!(scene.store.was_hurried(), is_urgent, "{megabytes} MiB");
+        assert_eq!(scene.store.hurried(), is_urgent.then_some(1), "{megabytes} MiB");
     }
-    assert!(scene.store.was_hurried());
+    assert_eq!(scene.store.hurried(), Some(1));
+}
+
+#[tokio::test]
+async fn a_checkpoint_after_a_large_batch_is_hurried_from_its_start() {
+    let scene = scene(u64::MAX);
+    let batch = (1..=UNSEALED_BYTES_URGENT >> 20).map(large_entry);
+    scene.applier.apply(batch.collect()).await.unwrap();
+    assert_eq!(scene.store.hurried(), Some(1));
 }

@@ -93,7 +93,7 @@ impl Node {
         self.check(caller)?;
         self.belongs().await?;
         if matches!(command, Command::Auth(_)) {
-            // Rare steps are boxed, because each write would carry and copy their room.
+            // Rare steps are boxed, so that the future of each write stays small.
             Box::pin(self.ensure_auth_is_known()).await?;
         }
         if caller.user == User::Anonymous && self.published.view().auth().enabled {

@@ -55,8 +55,8 @@ struct Handed {
 }
 
 impl Forwarder {
-    /// Starts the task that gathers proposals, on the runtime of the clients' requests, where waking the callers is
-    /// cheap.
+    /// Starts the task that gathers proposals, on the main runtime. Waking the callers is cheap there, unless clients
+    /// have threads of their own.
     pub(crate) fn start(to_leader: ToLeader, clients: &Handle) -> Self {
         let (queue, handed) = mpsc::channel(FORWARD_PROPOSALS_MAX);
         clients.spawn(gather(to_leader.clone(), handed));

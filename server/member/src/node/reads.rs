@@ -41,8 +41,8 @@ pub(crate) struct ReadRounds {
 }
 
 impl ReadRounds {
-    /// Starts the task that runs the rounds, on the runtime of the clients' requests, where waking the readers is
-    /// cheap.
+    /// Starts the task that runs the rounds, on the main runtime. Waking the readers is cheap there, unless clients have
+    /// threads of their own.
     pub(crate) fn start(raft: Raft, peers: Peers, meters: ReadMeters, clients: &Handle) -> Self {
         let (join, waiting) = mpsc::channel(WAITING_MAX);
         let questions = Questions::new(peers.clone(), READS);

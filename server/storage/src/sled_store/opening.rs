@@ -200,7 +200,8 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
         is_compacted: AtomicBool::new(false),
         unfinished: AtomicBool::new(false),
         failed: AtomicBool::new(false),
-        is_hurried: AtomicBool::new(false),
+        committing: AtomicU64::new(0),
+        hurried: AtomicU64::new(u64::MAX),
     })
 }
 

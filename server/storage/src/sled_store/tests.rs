@@ -45,9 +45,10 @@ fn a_hurried_commit_makes_no_pauses_but_the_next_one_does() {
     let (pause, pauses) = std::sync::mpsc::channel();
     let rest = Box::new(move |length| pause.send(length).unwrap());
     let store = SledStore::open(folder.path(), StoreOptions { rest, ..options() }).unwrap();
-    store.hurry();
+    store.hurry(1);
     store.commit(&checkpoint(1).block(2, "two").blocks(1).build()).unwrap();
     assert_eq!(pauses.try_iter().count(), 0);
+    store.hurry(1);
     store.commit(&checkpoint(2).block(3, "three").blocks(2).build()).unwrap();
     assert_ne!(pauses.try_iter().count(), 0);
 }

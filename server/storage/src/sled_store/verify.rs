@@ -92,14 +92,18 @@ pub(super) fn visit(store: &SledStore, kind: u8, visit: Visit<'_>) -> Result<(),
     let (dead, _) = garbage_until(&store.tree, meta.sequence)?;
     let (batches, read) = mpsc::sync_channel(READ_AHEAD);
     let read_ahead = move || {
-        let mut items = in_pages(&store.tree, all(kind));
-        loop {
-            let batch: Vec<Item> = items.by_ref().take(BATCH_ITEMS).collect();
-            // The scan ends at the first error, and takes no more batches then.
-            if batch.is_empty() || batches.send(batch).is_err() {
-                return;
+        let mut batch = Vec::new();
+        for item in in_pages(&store.tree, all(kind)) {
+            let has_failed = item.is_err();
+            batch.push(item);
+            if has_failed {
+                break;
+            }
+            if batch.len() == BATCH_ITEMS && batches.send(std::mem::take(&mut batch)).is_err() {
+                break;
             }
         }
+        let _scan_failed = batches.send(batch);
     };
     let scanned = || scan(read.into_iter().flatten(), meta.sequence, &dead, visit);
     let found = beside(read_ahead, scanned).1?;

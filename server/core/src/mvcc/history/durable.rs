@@ -81,8 +81,8 @@ impl History {
     }
 
     /// See [`CheckpointStore::hurry`](crate::checkpoint::CheckpointStore::hurry).
-    pub(crate) fn hurry_checkpoint(&self) {
-        self.store.hurry();
+    pub(crate) fn hurry_checkpoint(&self, sequence: u64) {
+        self.store.hurry(sequence);
     }
 
     /// Tells the history that the checkpoint with that sequence is durable, and with it all earlier ones.

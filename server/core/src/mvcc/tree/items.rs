@@ -21,7 +21,7 @@ pub(super) trait Keyed {
 #[derive(Debug)]
 pub(super) struct Items<T, const MAX: usize> {
     items: Vec<T>,
-    /// All keys begin with the same so many bytes.
+    /// Length of the prefix that all keys share.
     shared: usize,
     heads: [u32; MAX],
 }
@@ -99,7 +99,7 @@ impl<T: Keyed, const MAX: usize> Items<T, MAX> {
         self.read_keys();
     }
 
-    /// Computes the heads anew. Whoever changes the key of an item must call this.
+    /// Computes the heads anew. A caller that changes the key of an item must call this.
     pub(super) fn read_keys(&mut self) {
         let (Some(first), Some(last)) = (self.first(), self.last()) else { return };
         self.shared = first.key().iter().zip(last.key()).take_while(|(a, b)| a == b).count();

@@ -79,7 +79,7 @@ pub struct LeaseFound {
 
 impl Leases {
     /// Starts to serve leases, and to end expired ones while this member leads. Renewals go to another leader from the
-    /// runtime of the clients' requests, where waking the callers is cheap.
+    /// main runtime. Waking the callers is cheap there, unless clients have threads of their own.
     pub(crate) fn start(parts: Parts, shutdown: Shutdown, clients: &Handle) -> Arc<Self> {
         let (join, waiting) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
         let (to_leader, asked) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);

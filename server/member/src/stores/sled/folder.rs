@@ -144,8 +144,9 @@ impl CheckpointStore for Home {
         self.folder().store.commit(checkpoint)
     }
 
-    fn hurry(&self) {
-        self.folder().store.hurry();
+    fn hurry(&self, sequence: u64) {
+        // A clone could be the last one, and its end would delete the folder on this thread.
+        self.folder.read().unwrap_or_else(PoisonError::into_inner).store.hurry(sequence);
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {
