@@ -387,3 +387,20 @@ fn a_removed_member_holds_nobody_up() -> anyhow::Result<()> {
     );
     Ok(())
 }
+
+/// Its state names no other member that it could ask.
+#[test]
+fn a_member_that_is_removed_before_its_first_entry_ends() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    let (place, elsewhere) = (cluster.place()?, cluster.place()?);
+    let added = add(&caller, &place.peer_url(), true)?;
+    let unreachable = [format!("--listen-peer-urls={}", elsewhere.peer_url())];
+    let at = cluster.join(&place, &[0], &unreachable)?;
+    until("it misses its leader", || {
+        Ok(cluster.members()[at].log().iter().any(|line| line.contains("reaches no majority")))
+    })?;
+    remove(&caller, added.id)?;
+    ensure!(cluster.member(at).wait_end()?.success(), "{}", cluster.members()[at].tail());
+    Ok(())
+}

@@ -23,7 +23,7 @@ const KEPT: &[(u64, &str)] = &[
     ),
     (583, "a clock jumped before a renewal that did not go through the log"),
     (44, "a member was offered the state of a leader that it had never heard of"),
-    (100_908, "a removed member without a usable checkpoint asked for a state forever"),
+    (100_908, "a removed member without a usable checkpoint, or without entries, never stopped"),
     (103_276, "a lease that was due while leadership was in doubt ended three seconds late"),
     (109_188, "a member never noticed that its device had space again"),
     (225, "the search took a put for a delete whose request the checker no longer kept"),

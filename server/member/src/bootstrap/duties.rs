@@ -48,7 +48,8 @@ impl Starting {
         if self.config.avoids_leadership {
             tokio::spawn(avoidance::avoid_leadership(Arc::clone(node), shutdown.clone()));
         }
-        tokio::spawn(removal::notice(Arc::clone(node), shutdown.clone()));
+        let started_with = self.config.founders.clone();
+        tokio::spawn(removal::notice(Arc::clone(node), started_with, shutdown.clone()));
         tokio::spawn(presence::keep(Arc::clone(node), shutdown.clone()));
         tokio::spawn(agreement::compare(Arc::clone(node), stores, shutdown.clone()));
         tokio::spawn(upkeep::become_ready(

@@ -87,7 +87,8 @@ pub struct MemberConfig {
     pub member_id: MemberId,
     /// The cluster's id.
     pub cluster_id: ClusterId,
-    /// The founding members with their peer URLs; used only while the log is empty.
+    /// The founding members with their peer URLs, or the present ones for a member that joins. Used only until the log
+    /// names the members.
     pub founders: BTreeMap<MemberId, Vec<String>>,
     /// The cluster that the founding members make.
     pub founded: ClusterId,

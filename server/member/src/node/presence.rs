@@ -75,7 +75,8 @@ pub(crate) async fn keep(node: Arc<Node>, shutdown: Shutdown) {
             tracing::warn!(
                 "this process stood still; asking the other members whether this one was removed"
             );
-            removal::ask(&node).await;
+            let members = node.view().membership().1.nodes.clone();
+            removal::ask(&node, &members).await;
         }
         if !node.proposer.peers.is_removed() {
             presence.confirm(presence.now());

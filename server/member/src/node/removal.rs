@@ -2,10 +2,12 @@
 //! no longer send it entries, it learns of it from their answers: each of them refuses its calls for this reason
 //! ([`crate::peer::line`]).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_core::ids::MemberId;
 use kvd_core::mutants::{Mutant, active};
 use kvd_storage::datadir::note_removed;
 use tokio::time::Instant;
@@ -14,9 +16,15 @@ use super::Node;
 use crate::limits::GREETING;
 use crate::shutdown::Shutdown;
 
+/// Members with their peer URLs.
+type Members = BTreeMap<MemberId, Vec<String>>;
+
 /// Stops this member once it no longer belongs to the cluster. A member that misses its leader asks the others for the
 /// reason: at once, then once per election timeout.
-pub(crate) async fn notice(node: Arc<Node>, shutdown: Shutdown) {
+///
+/// Until its state contains the member itself, it asks those that it was started with. A new member may be removed before
+/// it has applied any entry.
+pub(crate) async fn notice(node: Arc<Node>, started_with: Members, shutdown: Shutdown) {
     let look = Duration::from_millis(node.limits.heartbeat_ms);
     let pause = Duration::from_millis(node.limits.election_ms);
     let mut asked: Option<Instant> = None;
@@ -39,16 +47,16 @@ pub(crate) async fn notice(node: Arc<Node>, shutdown: Shutdown) {
             return leave(&node).await;
         }
         if node.raft.misses_leader() && asked.is_none_or(|asked| asked.elapsed() >= pause) {
-            ask(&node).await;
+            let has_joined = nodes.contains_key(&node.own.member_id);
+            ask(&node, if has_joined { nodes } else { &started_with }).await;
             asked = Some(Instant::now());
         }
     }
 }
 
 /// Asks the other members whether this one was removed; [`crate::peer::pool::Peers::is_removed`] has the answer.
-pub(super) async fn ask(node: &Node) {
-    let view = node.view();
-    let others = view.membership().1.nodes.iter().filter(|(id, _)| **id != node.own.member_id);
+pub(super) async fn ask(node: &Node, members: &Members) {
+    let others = members.iter().filter(|(id, _)| **id != node.own.member_id);
     // Clients may wait for these answers.
     let limit = Duration::from_millis(node.limits.election_ms).min(GREETING);
     join_all(others.map(|(id, urls)| node.proposer.peers.greet(*id, urls, limit))).await;
