@@ -39,7 +39,7 @@ pub(crate) struct Report<Row> {
 pub(crate) struct TargetAbout {
     /// Its name in the rows.
     pub(crate) name: String,
-    /// The program that was started.
+    /// The program that was started; relative, if it is inside the working directory.
     pub(crate) program: PathBuf,
     /// Its version according to Status; empty for a floor.
     pub(crate) version: String,
@@ -61,8 +61,10 @@ impl<Row: Serialize> Report<Row> {
     /// Adds the target unless it is already there.
     pub(crate) fn note_target(&mut self, target: &Target, version: String) {
         if self.targets.iter().all(|known| known.name != target.name) {
-            let (name, program) = (target.name.clone(), target.program.clone());
-            self.targets.push(TargetAbout { name, program, version });
+            // Results are published, so they should not say where the project lies on this machine.
+            let here = std::env::current_dir().unwrap_or_default();
+            let program = target.program.strip_prefix(here).unwrap_or(&target.program).to_owned();
+            self.targets.push(TargetAbout { name: target.name.clone(), program, version });
         }
     }
 

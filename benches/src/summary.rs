@@ -69,10 +69,11 @@ type Of = &'static [(&'static str, &'static str)];
 const PUT_1: Of = &[("workload", "put"), ("clients", "1")];
 const PUT_64: Of = &[("workload", "put"), ("clients", "64"), ("connections", "64")];
 const PUT_64_ON_8: Of = &[("workload", "put"), ("clients", "64"), ("connections", "8")];
-const GET_64: Of = &[("workload", "get"), ("clients", "64")];
-const SERIALIZABLE_64: Of = &[("workload", "get-serializable"), ("clients", "64")];
-const TXN_64: Of = &[("workload", "txn"), ("clients", "64")];
-const RANGE_64: Of = &[("workload", "range"), ("clients", "64")];
+const GET_64_ON_8: Of = &[("workload", "get"), ("clients", "64"), ("connections", "8")];
+const SERIALIZABLE_64_ON_8: Of =
+    &[("workload", "get-serializable"), ("clients", "64"), ("connections", "8")];
+const TXN_64_ON_8: Of = &[("workload", "txn"), ("clients", "64"), ("connections", "8")];
+const RANGE_64_ON_8: Of = &[("workload", "range"), ("clients", "64"), ("connections", "8")];
 const MILLION_KEYS: Of = &[("keys", "1000000")];
 const MILLION_PUTS: Of = &[("puts", "1000000"), ("value_bytes", "256")];
 const LEASES_ENDING: Of = &[("leases", "100000")];
@@ -84,10 +85,10 @@ const LINES: &[Line] = &[
     line("processor time of all members for each, µs", "run", PUT_64, "/server_cpu_micros"),
     line("bytes written to the device for each", "run", PUT_64, "/device_bytes"),
     line("puts a second, 64 clients on 8 connections", "run", PUT_64_ON_8, "/per_second").more(),
-    line("… linearizable reads", "run", GET_64, "/per_second").more(),
-    line("… serializable reads", "run", SERIALIZABLE_64, "/per_second").more(),
-    line("… Kubernetes' transactions", "run", TXN_64, "/per_second").more(),
-    line("… lists of 500 keys", "run", RANGE_64, "/per_second").more(),
+    line("… linearizable reads", "run", GET_64_ON_8, "/per_second").more(),
+    line("… serializable reads", "run", SERIALIZABLE_64_ON_8, "/per_second").more(),
+    line("… Kubernetes' transactions", "run", TXN_64_ON_8, "/per_second").more(),
+    line("… lists of 500 keys", "run", RANGE_64_ON_8, "/per_second").more(),
     line(
         "p99 of puts while a million revisions are compacted, ms",
         "compaction",
