@@ -1,0 +1,497 @@
+//! Upgrades from the programs of earlier releases, which `tests/get-released` installs.
+//!
+//! A cluster is upgraded member by member under load, old and new members send each other snapshots, the released kvctl
+//! works with the new kvd, and the new programs restore the snapshots and backups that the released ones write.
+
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use kvd_client::proto::etcdserverpb::{
+    CompactionRequest, MoveLeaderRequest, RangeRequest, RangeResponse,
+};
+use kvd_client::proto::mvccpb::KeyValue;
+use kvd_client::{Client, EtcdError, Options, Update, Watch, prefix_range};
+use kvd_cluster::Plan;
+use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
+use kvd_kit::{programs, wait};
+use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::ledger::{Fate, Ledger};
+use kvd_tests::fault::load::{Load, Shape};
+use tokio::task::JoinHandle;
+
+/// An earlier release.
+struct Release {
+    commit: &'static str,
+    /// Whether it knows users and roles. If it does, the tests enable authentication.
+    has_users: bool,
+}
+
+const DF77319: Release = Release { commit: "df77319", has_users: false };
+const A91B04F: Release = Release { commit: "a91b04f", has_users: true };
+
+/// The password of all users.
+const PASSWORD: &str = "secret";
+/// The TTL of leases in seconds; longer than any test.
+const TTL: i64 = 3_600;
+/// The key that is attached to a lease.
+const LEASED: &str = "leased";
+/// Acknowledged writes of a [`Load`] between two steps of an upgrade.
+const WRITES_PER_STEP: u64 = 50;
+const VALUE_BYTES: usize = 256;
+/// The tests choose the leader, and an election fails the requests in flight, so a busy machine must not cause one.
+const NO_ELECTIONS: &str = "--election-timeout=5000";
+
+#[test]
+fn df77319_is_replaced_member_by_member() -> Result<()> {
+    replace_member_by_member(&DF77319)
+}
+
+#[test]
+fn a91b04f_is_replaced_member_by_member() -> Result<()> {
+    replace_member_by_member(&A91B04F)
+}
+
+#[test]
+fn members_of_df77319_and_new_members_exchange_snapshots() -> Result<()> {
+    exchange_snapshots(&DF77319)
+}
+
+#[test]
+fn members_of_a91b04f_and_new_members_exchange_snapshots() -> Result<()> {
+    exchange_snapshots(&A91B04F)
+}
+
+#[test]
+fn kvctl_of_df77319_works_with_the_new_kvd() -> Result<()> {
+    use_released_kvctl(&DF77319)
+}
+
+#[test]
+fn kvctl_of_a91b04f_works_with_the_new_kvd() -> Result<()> {
+    use_released_kvctl(&A91B04F)
+}
+
+#[test]
+fn a_snapshot_that_df77319_saves_restores_whole() -> Result<()> {
+    restore_snapshot(&DF77319)
+}
+
+#[test]
+fn a_snapshot_that_a91b04f_saves_restores_whole() -> Result<()> {
+    restore_snapshot(&A91B04F)
+}
+
+/// df77319 writes no backups.
+#[test]
+fn a_backup_that_a91b04f_writes_restores_whole() -> Result<()> {
+    let release = &A91B04F;
+    let directory = tempfile::tempdir()?;
+    let key_file = directory.path().join("key");
+    std::fs::write(&key_file, "5a".repeat(32))?;
+    let key = format!("--backup-key-file={}", key_file.display());
+    let location = format!("file://{}/backups", directory.path().display());
+    let flags = [format!("--backup-to={location}"), key.clone()];
+    let cluster = Cluster::start(&Program::Kvd(release.program("kvd")?), 1, &flags)?;
+    let endpoints = cluster.endpoints();
+    let kvctl = Kvctl::new(release.program("kvctl")?, &endpoints);
+    // All writes come after the backup's snapshot, so only the journal has them.
+    wait::ok("the backup has a snapshot", || {
+        ensure!(
+            !kvctl.run(&["snapshot", "list", &location, &key])?.is_empty(),
+            "the list is empty"
+        );
+        Ok(())
+    })?;
+    let expected = fill(release, &endpoints)?;
+    let at = format!("--at={}", expected.revision);
+    let restored =
+        wait::ok("the journal has all writes", || restore(release, &[&location, &key, &at]))?;
+    assert_eq!(restored, expected);
+    Ok(())
+}
+
+fn replace_member_by_member(release: &Release) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let installed = directory.path().join("kvd");
+    // The first call may build kvd, which must not happen under load.
+    let new_kvd = programs::kvd()?;
+    install(&release.program("kvd")?, &installed)?;
+    let flags = [NO_ELECTIONS.to_owned()];
+    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 3, &flags)?;
+    let endpoints = cluster.endpoints();
+    let before = fill(release, &endpoints)?;
+    let caller = Caller::with(release.options(&endpoints))?;
+    let traffic = Traffic::start(&caller, release.options(&endpoints))?;
+    install(&new_kvd, &installed)?;
+
+    // m0 stops as a follower, m1 as the leader, and m2 as the leader of two new members. Each leads after its upgrade.
+    for (member, leader) in [(0, 1), (1, 1), (2, 2)] {
+        move_leader(&caller, &endpoints, leader)?;
+        traffic.wait_for_writes()?;
+        let end = cluster.member(member).terminate()?;
+        ensure!(end.success(), "m{member} ended with {end:?}");
+        // The member misses these writes, so it must catch up after its upgrade.
+        traffic.wait_for_writes()?;
+        cluster.member(member).restart()?;
+        traffic.wait_for_writes()?;
+        add_user(release, &endpoints, member)?;
+        move_leader(&caller, &endpoints, member)?;
+        traffic.wait_for_writes()?;
+        add_user(release, &endpoints, member)?;
+        caller.run(async |client| client.lease_keep_alive_once(before.lease).await)?;
+    }
+
+    traffic.stop_and_check(&caller, &endpoints[0])?;
+    caller.ensure_same_hashes()?;
+    for endpoint in &endpoints {
+        assert_eq!(State::read(release, endpoint, before.revision)?, before, "{endpoint}");
+    }
+    let users =
+        release.as_root(Kvctl::new(programs::kvctl()?, &endpoints)).run(&["user", "list"])?;
+    assert_eq!(users, if release.has_users { "m0\nm1\nm2\nroot\nshop\n" } else { "m2\n" });
+    caller.run(async |client| client.lease_revoke(before.lease).await)?;
+    ensure!(caller.get(LEASED)?.is_none(), "the key outlived its lease");
+    Ok(())
+}
+
+/// A follower that is stopped for long gets a snapshot: a new one from an old leader, then an old one from a new leader.
+fn exchange_snapshots(release: &Release) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let installed = directory.path().join("kvd");
+    install(&release.program("kvd")?, &installed)?;
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=5", NO_ELECTIONS];
+    let program = Program::Kvd(installed.clone());
+    let mut cluster = Cluster::start_in_memory(&program, 3, &flags.map(str::to_owned))?;
+    let endpoints = cluster.endpoints();
+    let before = fill(release, &endpoints)?;
+    let caller = Caller::with(release.options(&endpoints))?;
+    for (follower, kvd, leader) in [(0, programs::kvd()?, 1), (1, release.program("kvd")?, 0)] {
+        install(&kvd, &installed)?;
+        let at_leader = Caller::with(release.options(&endpoints[leader..=leader]))?;
+        // The leader decides when it purges its log, so one absence may not be enough.
+        wait::until("the follower has installed a snapshot", || {
+            move_leader(&caller, &endpoints, leader)?;
+            cluster.member(follower).terminate()?;
+            for number in 0..100 {
+                at_leader.put(&format!("missed/{number}"), "")?;
+            }
+            cluster.member(follower).restart()?;
+            caller.ensure_same_hashes()?;
+            let log = cluster.member(follower).log();
+            Ok(log.iter().any(|line| line.contains("snapshot installed")))
+        })?;
+        assert_eq!(State::read(release, &endpoints[follower], before.revision)?, before);
+    }
+    Ok(())
+}
+
+/// Replaces the program at `path`, as a package does. A member runs it from its next start on.
+fn install(program: &Path, path: &Path) -> Result<()> {
+    let link = path.with_extension("new");
+    symlink(program, &link)?;
+    Ok(std::fs::rename(link, path)?)
+}
+
+/// Makes the member with the index `to` the leader.
+fn move_leader(caller: &Caller, endpoints: &[String], to: usize) -> Result<()> {
+    let target =
+        caller.status(&endpoints[to])?.header.context("a response has a header")?.member_id;
+    wait::ok("the leader has moved", || {
+        let leader = caller.leader()?;
+        if leader != to {
+            let request = MoveLeaderRequest { target_id: target };
+            caller.run(async |client| client.at(&endpoints[leader])?.move_leader(request).await)?;
+        }
+        ensure!(caller.leader()? == to, "m{to} is not the leader");
+        Ok(())
+    })
+}
+
+/// Adds a user with the name of `member`, which has just been upgraded, through that member. If an old member does not
+/// know users, the request must be refused: that member would stop at the log entry.
+fn add_user(release: &Release, endpoints: &[String], member: usize) -> Result<()> {
+    let kvctl = release.as_root(Kvctl::new(programs::kvctl()?, &endpoints[member..=member]));
+    let must_refuse = !release.has_users && member + 1 < endpoints.len();
+    let user = format!("m{member}:{PASSWORD}");
+    // The member refuses with another error while a peer is slow to report its version.
+    let (is_added, error) = wait::some("the request for a user is decided", || {
+        let output = kvctl.output(&["user", "add", &user])?;
+        let error = String::from_utf8_lossy(&output.stderr).into_owned();
+        let is_added = output.status.success() || error.contains("user name already exists");
+        Ok((is_added || error.contains("not capable")).then_some((is_added, error)))
+    })?;
+    ensure!(is_added != must_refuse, "m{member}: user added: {is_added}. {error}");
+    Ok(())
+}
+
+fn use_released_kvctl(release: &Release) -> Result<()> {
+    let cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
+    let endpoints = cluster.endpoints();
+    let expected = fill(release, &endpoints)?;
+    let old = release.as_root(Kvctl::new(release.program("kvctl")?, &endpoints));
+    let lease = format!("{:x}", expected.lease);
+
+    let directory = tempfile::tempdir()?;
+    let snapshot = format!("{}/snapshot.db", directory.path().display());
+    old.run(&["snapshot", "save", &snapshot])?;
+    assert_eq!(restore(release, &[&snapshot])?, expected);
+
+    let hash = expected.hash.to_string();
+    for (words, part) in [
+        (&["endpoint", "hashkv"][..], hash.as_str()),
+        (&["endpoint", "status"], &endpoints[0]),
+        (&["endpoint", "health"], ""),
+        (&["member", "list"], "started, m0"),
+        (&["alarm", "list"], ""),
+        (&["put", "greeting", "hello"], "OK\n"),
+        (&["get", "greet", "--prefix"], "greeting\nhello\n"),
+        (&["del", "greeting"], "1\n"),
+        (&["lease", "keep-alive", "--once", &lease], "keepalived with TTL(3600)"),
+        (&["lease", "timetolive", "--keys", &lease], "attached keys([leased])"),
+        (&["lease", "revoke", &lease], "revoked"),
+        (&["lock", "mutex", "echo", "locked"], "locked\n"),
+        (&["compaction", &expected.revision.to_string()], "compacted revision"),
+    ] {
+        let output = old.run(words)?;
+        ensure!(output.contains(part), "kvctl {words:?} printed {output:?}, without {part:?}");
+    }
+    Ok(())
+}
+
+fn restore_snapshot(release: &Release) -> Result<()> {
+    let cluster = Cluster::start(&Program::Kvd(release.program("kvd")?), 1, &[])?;
+    let expected = fill(release, &cluster.endpoints())?;
+    let directory = tempfile::tempdir()?;
+    let snapshot = format!("{}/snapshot.db", directory.path().display());
+    let old = release.as_root(Kvctl::new(release.program("kvctl")?, &cluster.endpoints()));
+    old.run(&["snapshot", "save", &snapshot])?;
+    assert_eq!(restore(release, &[&snapshot])?, expected);
+    Ok(())
+}
+
+/// Restores a member from `source` with the new programs, and returns its state.
+fn restore(release: &Release, source: &[&str]) -> Result<State> {
+    let directory = memory_folder()?;
+    let place = Place::new(directory.path().to_owned());
+    let (data_dir, peer_url) = (directory.path().join("r"), place.peer_url());
+    let restored = programs::command(programs::kvctl()?)
+        .args(["snapshot", "restore", "--bump-revision=0", "--mark-compacted=false", "--name=r"])
+        .arg(format!("--initial-cluster=r={peer_url}"))
+        .arg(format!("--initial-advertise-peer-urls={peer_url}"))
+        .arg("--data-dir")
+        .arg(&data_dir)
+        .args(source)
+        .output()?;
+    ensure!(restored.status.success(), "restoring {source:?}: {restored:?}");
+    let kvd = programs::command(programs::kvd()?);
+    let member = Plan::new(kvd, "r".to_owned(), data_dir, place.client_url(), peer_url).start()?;
+    member.wait_ready()?;
+    State::read(release, member.client_url(), 0)
+}
+
+/// Writes users if the release has them, keys with a compacted history, and a lease. Returns the resulting state.
+fn fill(release: &Release, endpoints: &[String]) -> Result<State> {
+    if release.has_users {
+        let kvctl = Kvctl::new(release.program("kvctl")?, endpoints);
+        for command in [
+            &format!("user add root:{PASSWORD}"),
+            "user grant-role root root",
+            &format!("user add shop:{PASSWORD}"),
+            "role add app",
+            "role grant-permission app readwrite app/ --prefix",
+            "user grant-role shop app",
+            "auth enable",
+        ] {
+            kvctl.run(&command.split(' ').collect::<Vec<_>>())?;
+        }
+    }
+    Caller::with(release.options(endpoints))?.run(async |client| {
+        for number in 0..20 {
+            client.put(format!("app/{}", number % 7), format!("value {number}")).await?;
+        }
+        client.delete("app/3").await?;
+        client.compact(CompactionRequest { revision: 10, physical: true }).await?;
+        let lease = client.lease_grant(TTL, 0).await?.id;
+        client.put_with_lease(LEASED, "", lease).await?;
+        anyhow::Ok(())
+    })?;
+    State::read(release, &endpoints[0], 0)
+}
+
+impl Release {
+    fn program(&self, name: &str) -> Result<PathBuf> {
+        programs::installed(&format!("released/{}/{name}", self.commit))
+    }
+
+    /// The options of a client that has all permissions.
+    fn options(&self, endpoints: &[String]) -> Options {
+        let options = Options::new(endpoints);
+        if self.has_users { options.user("root", PASSWORD) } else { options }
+    }
+
+    /// Gives kvctl all permissions.
+    fn as_root(&self, mut kvctl: Kvctl) -> Kvctl {
+        kvctl.flags.extend(self.has_users.then(|| format!("--user=root:{PASSWORD}")));
+        kvctl
+    }
+}
+
+/// The data that [`fill`] writes, as one member reports it.
+#[derive(Debug, PartialEq)]
+struct State {
+    revision: i64,
+    /// HashKV at `revision`.
+    hash: u32,
+    /// All keys at `revision`.
+    kvs: Vec<KeyValue>,
+    /// The ID of the lease that has the key [`LEASED`].
+    lease: i64,
+}
+
+impl State {
+    /// Reads the state at `revision`, or the newest state for 0. Fails if the lease or the permissions have changed.
+    fn read(release: &Release, endpoint: &str, revision: i64) -> Result<Self> {
+        if release.has_users {
+            let shop = Caller::with(Options::new([endpoint]).user("shop", PASSWORD))?;
+            ensure!(shop.get("app/0")?.is_some(), "shop cannot read its key");
+            let refusal = shop.run(async |client| client.get(LEASED).await).err();
+            assert_eq!(refusal.and_then(|error| error.etcd()), Some(EtcdError::PermissionDenied));
+        }
+        Caller::with(release.options(&[endpoint.to_owned()]))?.run(async |client| {
+            let (key, range_end) = prefix_range("");
+            let all = RangeRequest { key, range_end, revision, ..Default::default() };
+            let RangeResponse { header, kvs, .. } = client.range(all).await?;
+            let newest = header.context("a response has a header")?.revision;
+            let revision = if revision == 0 { newest } else { revision };
+            let hash = client.hash_kv(endpoint, revision).await?.hash;
+            let lease = kvs.iter().find(|kv| kv.key == LEASED).context("the leased key")?.lease;
+            let terms = client.lease_time_to_live(lease, true).await?;
+            assert_eq!(terms.granted_ttl, TTL);
+            assert_eq!(terms.keys, [LEASED]);
+            Ok(Self { revision, hash, kvs, lease })
+        })
+    }
+}
+
+/// The clients that run during an upgrade. All their keys are below `traffic/`.
+struct Traffic {
+    /// Also checks that reads are linearizable. Its short timeout may fail a write on a busy machine.
+    load: Load,
+    /// These writers wait as long as a [`Caller`], and end at their first failed request.
+    writers: Vec<JoinHandle<Result<Ledger>>>,
+    stop: Arc<AtomicBool>,
+    watcher: JoinHandle<Result<()>>,
+    /// The keys in the order of the watch's events.
+    watched: Arc<Mutex<Vec<KeyValue>>>,
+}
+
+impl Traffic {
+    /// The writers and the watch run on the thread of `caller`.
+    fn start(caller: &Caller, options: Options) -> Result<Self> {
+        let (stop, watched) = (Arc::default(), Arc::default());
+        let (writers, watcher) = caller.run(async |client| {
+            let watch = client.watch_prefix("traffic/").await?;
+            let watcher = tokio::spawn(collect(watch, Arc::clone(&watched)));
+            let mut writers = Vec::new();
+            // Each member serves a writer until it stops; the client then moves to another member.
+            for first in 0..options.endpoints.len() {
+                let mut options = options.clone().request_timeout(wait::TIMEOUT);
+                options.silence_timeout = wait::TIMEOUT;
+                options.endpoints.rotate_left(first);
+                writers.push(tokio::spawn(write(Client::lazy(options)?, first, Arc::clone(&stop))));
+            }
+            anyhow::Ok((writers, watcher))
+        })?;
+        let shape = Shape { prefix: "traffic/load/".into(), writers: 4, value_bytes: VALUE_BYTES };
+        Ok(Self { load: Load::with(options, shape)?, writers, stop, watcher, watched })
+    }
+
+    fn wait_for_writes(&self) -> Result<()> {
+        self.load.wait_acknowledged(WRITES_PER_STEP)
+    }
+
+    /// Checks that no request failed, that no acknowledged write is lost, and that the watch saw each write once.
+    fn stop_and_check(self, caller: &Caller, endpoint: &str) -> Result<()> {
+        self.stop.store(true, Ordering::Relaxed);
+        let mut ledger = self.load.stop()?;
+        for writer in self.writers {
+            ledger.merge(caller.run(|_| writer)??);
+        }
+        let (mut kvs, revision) = caller.all(endpoint, "traffic/")?;
+        ledger.ensure_kept(&kvs)?;
+
+        // The event of this write shows that the watch has delivered all earlier ones.
+        let last = caller.put("traffic/last", "")?;
+        let watched = || self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        wait::until("the watch has caught up", || {
+            let is_complete = watched().last().is_some_and(|kv| kv.mod_revision >= last);
+            Ok(is_complete || self.watcher.is_finished())
+        })?;
+        if self.watcher.is_finished() {
+            return caller.run(|_| self.watcher)?;
+        }
+        let mut events = watched();
+        events.retain(|kv| kv.mod_revision <= revision);
+        kvs.sort_by_key(|kv| kv.mod_revision);
+        ensure!(*events == kvs, "{} events differ from {} writes", events.len(), kvs.len());
+        Ok(())
+    }
+}
+
+async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>) -> Result<Ledger> {
+    let mut ledger = Ledger::new(VALUE_BYTES);
+    for number in (0_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let key = format!("traffic/{writer}/{number}");
+        let put = client.put(key.clone(), Ledger::value_of(&key, VALUE_BYTES)).await;
+        let header = put.with_context(|| format!("the put of {key} failed"))?.header;
+        ledger.note(key, Fate::Acknowledged(header.context("a response has a header")?.revision));
+    }
+    Ok(ledger)
+}
+
+/// Returns only if the watch ends, which is an error.
+async fn collect(mut watch: Watch, watched: Arc<Mutex<Vec<KeyValue>>>) -> Result<()> {
+    loop {
+        match watch.next().await {
+            Some(Ok(Update::Events { events, .. })) => {
+                let mut watched = watched.lock().unwrap_or_else(PoisonError::into_inner);
+                watched.extend(events.into_iter().filter_map(|event| event.kv));
+            }
+            Some(Ok(Update::Progress { .. })) => {}
+            end => bail!("the watch ended: {end:?}"),
+        }
+    }
+}
+
+/// A kvctl of any release, with its global flags.
+struct Kvctl {
+    program: PathBuf,
+    flags: Vec<String>,
+}
+
+impl Kvctl {
+    fn new(program: PathBuf, endpoints: &[String]) -> Self {
+        let timeout = wait::TIMEOUT.as_secs();
+        let flags = vec![
+            format!("--endpoints={}", endpoints.join(",")),
+            format!("--dial-timeout={timeout}s"),
+            format!("--command-timeout={timeout}s"),
+        ];
+        Self { program, flags }
+    }
+
+    fn output(&self, words: &[&str]) -> Result<Output> {
+        Ok(programs::command(&self.program).args(&self.flags).args(words).output()?)
+    }
+
+    /// The standard output of a command that must succeed.
+    fn run(&self, words: &[&str]) -> Result<String> {
+        let output = self.output(words)?;
+        ensure!(output.status.success(), "kvctl {words:?}: {output:?}");
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
