@@ -159,6 +159,8 @@ fn lacks_leader(last: &str) -> bool {
     [NoLeader, Timeout, TimeoutDueToConnectionLost, TimeoutDueToLeaderFail]
         .iter()
         .any(|error| last.contains(error.text()))
+        // The client does not send a write to a member whose status has no leader.
+        || last.contains("it knows no leader")
 }
 
 /// The command or flag that helps after a refusal.

@@ -112,7 +112,7 @@ struct Story {
     attempts: u32,
     /// Why an earlier attempt of a write may have been executed.
     doubt: Option<String>,
-    /// The failure of the last attempt.
+    /// The last failure of an attempt.
     last: String,
 }
 
@@ -214,7 +214,10 @@ impl Client {
             drop(under_way);
             let reason = end.reason();
             tracing::debug!(endpoint = endpoint.name, reason, "an attempt failed");
-            story.last = format!("{}: {reason}", endpoint.name);
+            // An attempt that the deadline cuts short says less than the failure before it, such as a missing leader.
+            if story.attempts == 0 || Instant::now() < story.deadline {
+                story.last = format!("{}: {reason}", endpoint.name);
+            }
             self.settle(&mut story, effect, &endpoint, &end, was_sent).await?;
             if Instant::now() >= story.deadline {
                 return Err(story.give_up());
