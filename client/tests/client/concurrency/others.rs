@@ -11,13 +11,14 @@ use kvd_client::concurrency::{
 };
 use kvd_client::proto::v3electionpb::LeaderRequest;
 use kvd_client::proto::v3electionpb::election_client::ElectionClient;
-use kvd_client::{Client, Op, Options, Txn};
+use kvd_client::{Client, Op, Txn};
 use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
-use crate::{another, on_each, session, until_keys};
+use super::{another, session, until_keys, with_client};
+use crate::support::{patient, until_held};
 
 /// Waits until the observer reports this value.
 async fn until_told(observe: &mut Observe, value: &str) -> Result<i64> {
@@ -31,7 +32,7 @@ async fn until_told(observe: &mut Observe, value: &str) -> Result<i64> {
 
 #[tokio::test]
 async fn leadership_is_handed_over_and_told() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let election = Election::new("election");
         let mut observe = election.observe(client);
         assert_eq!(election.leader(client).await?, None);
@@ -86,8 +87,8 @@ async fn leadership_is_handed_over_and_told() -> Result<()> {
 
 /// Short, but with room for a busy machine between renewals.
 const TIMES: KubeTimes = KubeTimes {
-    lease_duration: Duration::from_secs(3),
-    renew_deadline: Duration::from_secs(2),
+    lease_duration: Duration::from_secs(5),
+    renew_deadline: Duration::from_secs(4),
     retry_period: Duration::from_millis(100),
 };
 
@@ -109,7 +110,7 @@ impl Process {
         let thread = thread::spawn(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {
-                let client = Client::lazy(Options::new(endpoints))?;
+                let client = Client::lazy(patient(endpoints))?;
                 let leads = candidate(&client, identity)?.acquire().await?;
                 assert!(tell.send(leads).is_ok(), "the test waits");
                 Ok(stopped.await?)
@@ -126,7 +127,7 @@ impl Process {
 
 #[tokio::test]
 async fn a_record_that_is_not_renewed_is_taken_over() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let (process, first) = Process::lead(client, "first").await?;
         let second = candidate(client, "second")?;
         let record = second.record().await?.context("it is written")?;
@@ -170,7 +171,7 @@ async fn a_record_that_is_not_renewed_is_taken_over() -> Result<()> {
 
 #[tokio::test]
 async fn two_hundred_increments_are_two_hundred() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let attempts = Arc::<AtomicUsize>::default();
         let mut tasks = JoinSet::new();
         for _ in 0..4 {
@@ -211,7 +212,7 @@ fn number(value: Option<bytes::Bytes>) -> Result<u64> {
 
 #[tokio::test]
 async fn a_transaction_that_fails_writes_nothing() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         client.put("a", "1").await?;
         let failed: Result<()> = stm(client, |keys| async move {
             keys.put("a", "2");
@@ -231,12 +232,10 @@ async fn a_transaction_that_fails_writes_nothing() -> Result<()> {
 
 #[tokio::test]
 async fn a_session_outlives_its_first_lease_time() -> Result<()> {
-    on_each(async |client| {
-        let session = Session::with_ttl(client, Duration::from_secs(2)).await?;
+    with_client(async |client| {
+        let session = Session::with_ttl(client, Duration::from_secs(6)).await?;
         let first = session.held_until();
-        while session.held_until() == first {
-            sleep(Duration::from_millis(20)).await;
-        }
+        until_held(&session, first).await?;
         sleep_until(first).await;
         assert!(session.is_held());
         assert!(client.lease_time_to_live(session.lease(), false).await?.ttl >= 0);

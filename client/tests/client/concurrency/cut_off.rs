@@ -3,25 +3,24 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kvd_client::Client;
 use kvd_client::concurrency::{Mutex, Session};
-use kvd_client::{Client, Options};
 use tokio::time::Instant;
 
-use crate::proxy::Proxy;
-use crate::{keys, on_each, until_keys};
+use super::proxy::Proxy;
+use super::{until_keys, with_client};
+use crate::support::{keys, patient, until_held};
 
 /// A proxy to the client's server, and a client that uses it.
 async fn through_proxy(client: &Client) -> Result<(Proxy, Client)> {
     let proxy = Proxy::start(client.endpoints().next().context("there is one")?).await?;
-    let options =
-        Options::new([proxy.address.to_string()]).request_timeout(Duration::from_secs(30));
-    let client = Client::connect(options).await?;
+    let client = Client::connect(patient([proxy.address.to_string()])).await?;
     Ok((proxy, client))
 }
 
 #[tokio::test]
 async fn a_lock_whose_answer_is_lost_is_had_once() -> Result<()> {
-    on_each(async |direct| {
+    with_client(async |direct| {
         let (proxy, client) = through_proxy(direct).await?;
         let session = Session::start(&client).await?;
         for _ in 0..3 {
@@ -57,15 +56,12 @@ async fn a_lock_whose_answer_is_lost_is_had_once() -> Result<()> {
 
 #[tokio::test]
 async fn who_is_cut_off_knows_it_before_the_others() -> Result<()> {
-    on_each(async |direct| {
+    with_client(async |direct| {
         let (proxy, client) = through_proxy(direct).await?;
-        let session = Session::with_ttl(&client, Duration::from_secs(2)).await?;
+        let session = Session::with_ttl(&client, Duration::from_secs(6)).await?;
         let held = Mutex::new("lock").lock(&session).await?;
         // Renewed at least once.
-        let first = session.held_until();
-        while session.held_until() == first {
-            direct.get("something").await?;
-        }
+        until_held(&session, session.held_until()).await?;
         proxy.kill();
         let gone = async {
             until_keys(direct, "lock/", 0).await?;

@@ -1,16 +1,16 @@
-//! Views of the store beyond single calls, against real etcd processes: namespaces, pages, caches.
+//! Views of the store beyond single calls: namespaces, pages, caches.
 
-mod etcd;
 #[allow(dead_code, reason = "a test runs what its main runs")]
-#[path = "../examples/settings.rs"]
+#[path = "../../examples/settings.rs"]
 mod settings;
 
 use anyhow::{Context, Result};
 use kvd_client::proto::etcdserverpb::{CompactionRequest, RangeRequest, WatchCreateRequest};
 use kvd_client::{Change, EtcdError, Update, prefix_end};
+use kvd_kit::wait::{self, TIMEOUT};
 use tokio::time::timeout;
 
-use crate::etcd::{Cluster, PATIENCE, connect};
+use crate::support::{bounded, connect, start};
 
 fn all(prefix: &'static str) -> RangeRequest {
     RangeRequest {
@@ -22,8 +22,7 @@ fn all(prefix: &'static str) -> RangeRequest {
 
 #[tokio::test]
 async fn a_namespace_is_all_there_is() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let whole = connect(cluster.endpoints()).await?;
     let part = whole.within("app/").within("one/");
     whole.put("app/two/k", "other").await?;
@@ -36,7 +35,7 @@ async fn a_namespace_is_all_there_is() -> Result<()> {
         part.range(RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() });
     let kvs = kvs.await?.kvs;
     assert_eq!(kvs.iter().map(|kv| &kv.key[..]).collect::<Vec<_>>(), [b"k"]);
-    let update = timeout(PATIENCE, watch.next()).await?.context("it goes on")??;
+    let update = timeout(TIMEOUT, watch.next()).await?.context("it goes on")??;
     let Update::Events { events, .. } = update else { anyhow::bail!("{update:?}") };
     assert_eq!(events[0].kv.as_ref().context("an event has a key")?.key, "k");
     let put = kvd_client::proto::etcdserverpb::PutRequest {
@@ -55,8 +54,7 @@ async fn a_namespace_is_all_there_is() -> Result<()> {
 
 #[tokio::test]
 async fn pages_show_one_revision() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     for number in 0..25 {
         client.put(format!("p/{number:02}"), "old").await?;
@@ -80,8 +78,7 @@ async fn pages_show_one_revision() -> Result<()> {
 
 #[tokio::test]
 async fn a_cache_follows_and_reads_its_own_writes() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let mut cluster = Cluster::start(&binary, 3)?;
+    let mut cluster = start(3)?;
     let client = connect(cluster.endpoints()).await?;
     client.put("c/0", "before").await?;
     let cache = client.cache("c/").await?;
@@ -89,22 +86,21 @@ async fn a_cache_follows_and_reads_its_own_writes() -> Result<()> {
     let mut changes = cache.changes();
     for round in 0..50 {
         let put = client.put(format!("c/{}", round % 7), round.to_string()).await?;
-        cache.at_least(put.header.context("a header")?.revision).await?;
+        timeout(TIMEOUT, cache.at_least(put.header.context("a header")?.revision)).await??;
         let seen = cache.get(format!("c/{}", round % 7).as_bytes()).context("it is there")?;
         assert_eq!(seen.value, round.to_string());
-        assert!(matches!(changes.recv().await?, Change::Put(kv) if kv.value == round.to_string()));
+        let change = timeout(TIMEOUT, changes.recv()).await??;
+        assert!(matches!(change, Change::Put(kv) if kv.value == round.to_string()));
     }
     // Changes of other keys raise the revision, too.
     let elsewhere = client.put("elsewhere", "1").await?;
-    cache.at_least(elsewhere.header.context("a header")?.revision).await?;
-    cluster.members[0].kill()?;
-    let mut gone = client.delete("c/3").await;
-    while gone.is_err() {
-        gone = client.delete("c/3").await;
-    }
+    timeout(TIMEOUT, cache.at_least(elsewhere.header.context("a header")?.revision)).await??;
+    cluster.member(0).kill()?;
+    wait::until_async("the key is deleted", async || Ok(client.delete("c/3").await.is_ok()))
+        .await?;
     let read = client.get("c/3").await?;
     assert!(read.is_none());
-    while !matches!(timeout(PATIENCE, changes.recv()).await??, Change::Deleted(kv) if kv.key == "c/3")
+    while !matches!(timeout(TIMEOUT, changes.recv()).await??, Change::Deleted(kv) if kv.key == "c/3")
     {
     }
     assert_eq!(cache.list(b"c/").len(), 6);
@@ -114,15 +110,14 @@ async fn a_cache_follows_and_reads_its_own_writes() -> Result<()> {
 
 #[tokio::test]
 async fn a_prefix_is_read_watched_and_deleted() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     let lease = client.lease_grant(60, 0).await?.id;
     let mut watch = client.watch_prefix("p/").await?;
     client.put("q", "another").await?;
     client.put_with_lease("p/1", "leased", lease).await?;
     client.put("p/2", "two").await?;
-    let update = timeout(PATIENCE, watch.next()).await?.context("it goes on")??;
+    let update = timeout(TIMEOUT, watch.next()).await?.context("it goes on")??;
     let Update::Events { events, .. } = update else { anyhow::bail!("{update:?}") };
     let first = events[0].kv.as_ref().context("an event has a key")?;
     assert_eq!((&first.key[..], first.lease), (&b"p/1"[..], lease));
@@ -137,7 +132,6 @@ async fn a_prefix_is_read_watched_and_deleted() -> Result<()> {
 /// The example of the README.
 #[tokio::test]
 async fn the_example_follows_a_prefix() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
-    settings::run(&cluster.endpoints()[0]).await
+    let cluster = start(1)?;
+    bounded(settings::run(&cluster.endpoints()[0])).await
 }

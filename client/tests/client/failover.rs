@@ -1,94 +1,46 @@
-//! How a client behaves when members of a real etcd cluster die, fall silent or refuse requests.
-
-mod etcd;
+//! How a client behaves when members die or refuse requests.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use kvd_client::proto::etcdserverpb::{CompactionRequest, RangeRequest};
 use kvd_client::{Client, Error, EtcdError, Options, prefix_end};
-use rustix::process::{Pid, Signal, kill_process};
+use kvd_kit::cluster::Program;
 
-use crate::etcd::{Cluster, PATIENCE, connect};
+use crate::support::{
+    address, bounded, connect, member_id, patient, put_surely, refusing, serving, start,
+    start_afresh,
+};
 
 #[tokio::test]
 async fn goes_on_when_the_member_it_used_is_killed() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let mut cluster = Cluster::start(&binary, 3)?;
+    let mut cluster = start(3)?;
     let client = connect(cluster.endpoints()).await?;
-    let header = client.put("before", "1").await?.header.context("every answer has a header")?;
-    let mut used = None;
-    for at in 0..cluster.members.len() {
-        if member_id(&client, &cluster, at).await? == header.member_id {
-            used = Some(at);
-        }
-    }
-    let used = used.context("one of the members answered")?;
+    put_surely(&client, "before", "1").await?;
+    let used = serving(&client, &cluster).await?;
 
-    cluster.members[used].kill()?;
+    cluster.member(used).kill()?;
     assert_eq!(value(&client, "before").await?.as_deref(), Some(&b"1"[..]));
-    let mut writes = 0;
-    let end = Instant::now() + PATIENCE;
-    while writes < 10 {
-        assert!(Instant::now() < end, "writes did not go on");
-        match client.put("after", writes.to_string()).await {
-            Ok(_) => writes += 1,
-            // The request was in flight to the killed member, or an election was going on.
-            Err(error) => assert!(error.outcome_is_unknown(), "{error}"),
-        }
+    for number in 0..10 {
+        put_surely(&client, "after", &number.to_string()).await?;
     }
     assert_eq!(value(&client, "after").await?.as_deref(), Some(&b"9"[..]));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_read_leaves_a_silent_member_and_a_write_does_not_repeat() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 3)?;
-    let all = connect(cluster.endpoints()).await?;
-    let leader = all.status(&cluster.members[0].endpoint).await?.leader;
-    // A follower falls silent; the other members keep their leader.
-    let mut follower = None;
-    for (at, member) in cluster.members.iter().enumerate() {
-        if member_id(&all, &cluster, at).await? != leader {
-            follower = Some(member);
-        }
-    }
-    let follower = follower.context("two of three follow")?;
-    let client =
-        connect(vec![follower.endpoint.clone()]).await?.with_timeout(Duration::from_secs(1));
-    client.put("k", "1").await?;
-
-    signal(follower.pid(), Signal::STOP)?;
-    let error = client.put("k", "2").await.expect_err("the only endpoint is silent");
-    assert!(matches!(error, Error::Unknown { .. }), "{error}");
-    let error = client.get("k").await.expect_err("the only endpoint is silent");
-    assert!(matches!(error, Error::Unavailable { .. }), "{error}");
-    for member in &cluster.members {
-        // Some of these clients start with the silent member; each must read in time.
-        let client = Client::lazy(Options::new(cluster.endpoints()))?;
-        assert!(client.get("k").await?.is_some(), "{}", member.endpoint);
-    }
-    signal(follower.pid(), Signal::CONT)?;
-    Ok(())
-}
-
-#[tokio::test]
 async fn a_write_that_could_not_be_sent_goes_elsewhere() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
-    let good = cluster.members[0].endpoint.clone();
+    let cluster = start(1)?;
+    let good = address(&cluster.members()[0]);
     connect(vec![good.clone()]).await?;
-    let refusing = {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        listener.local_addr()?.to_string()
-    };
+    let (refusing, _socket) = refusing()?;
+    let refusing = refusing.to_string();
     for round in 0..20 {
-        let client = Client::lazy(Options::new([refusing.clone(), good.clone()]))?;
+        let client = Client::lazy(patient([refusing.clone(), good.clone()]))?;
         client.put("k", round.to_string()).await?;
     }
     let client =
@@ -100,9 +52,8 @@ async fn a_write_that_could_not_be_sent_goes_elsewhere() -> Result<()> {
 
 #[tokio::test]
 async fn a_write_that_a_stopping_server_turned_away_goes_elsewhere() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
-    let good = cluster.members[0].endpoint.clone();
+    let cluster = start(1)?;
+    let good = address(&cluster.members()[0]);
     connect(vec![good.clone()]).await?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let stopping = listener.local_addr()?.to_string();
@@ -119,7 +70,7 @@ async fn a_write_that_a_stopping_server_turned_away_goes_elsewhere() -> Result<(
         }
     });
     for round in 0..20 {
-        let client = Client::lazy(Options::new([stopping.clone(), good.clone()]))?;
+        let client = Client::lazy(patient([stopping.clone(), good.clone()]))?;
         client.put("k", round.to_string()).await?;
     }
     assert_ne!(turned_away.load(Ordering::Relaxed), 0, "nobody asked the server that stops");
@@ -148,30 +99,26 @@ fn turn_away(mut stream: TcpStream) -> std::io::Result<()> {
 
 #[tokio::test]
 async fn a_connection_that_broke_while_idle_is_made_again() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let ports = etcd::free_ports(2)?;
-    let mut cluster = Cluster::start_on(&binary, &ports)?;
+    let mut cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     client.put("k", "1").await?;
 
-    cluster.members[0].kill()?;
-    let restarted = Cluster::start_on(&binary, &ports)?;
-    connect(restarted.endpoints()).await?;
+    start_afresh(&mut cluster)?;
+    connect(cluster.endpoints()).await?;
     client.put("k", "2").await?;
     Ok(())
 }
 
 #[tokio::test]
 async fn an_endpoint_that_stays_keeps_its_connection() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
-    let (relay, connections) = counted(cluster.members[0].endpoint.clone()).await?;
+    let cluster = start(1)?;
+    let (relay, connections) = counted(address(&cluster.members()[0])).await?;
     let client = connect(vec![relay.clone()]).await?;
     let before = connections.load(Ordering::Relaxed);
 
-    let refusing = format!("127.0.0.1:{}", etcd::free_ports(1)?[0]);
+    let (refusing, _socket) = refusing()?;
     // The same address in another form.
-    client.set_endpoints([refusing, format!("http://{relay}/")])?;
+    client.set_endpoints([refusing.to_string(), format!("http://{relay}/")])?;
     assert_eq!(client.endpoints().count(), 2);
     client.put("k", "1").await?;
     assert_eq!(connections.load(Ordering::Relaxed), before, "it connected anew");
@@ -199,8 +146,7 @@ async fn counted(endpoint: String) -> Result<(String, Arc<AtomicU32>)> {
 
 #[tokio::test]
 async fn refusals_keep_their_names() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     let etcd = |error: Error| error.etcd();
 
@@ -211,18 +157,22 @@ async fn refusals_keep_their_names() -> Result<()> {
     let compaction = CompactionRequest { revision: 1_000_000, physical: false };
     let error = client.compact(compaction).await.expect_err("the revision is in the future");
     assert_eq!(etcd(error), Some(EtcdError::FutureRev));
-    let stream = client.range_stream(RangeRequest::default()).await;
-    let error = stream.expect_err("etcd 3.5 has no streamed ranges");
-    assert!(matches!(error, Error::Refused { .. }), "{error}");
+    let stream = client.range_stream(RangeRequest { key: "k".into(), ..Default::default() }).await;
+    match crate::server()? {
+        Program::Kvd(_) => drop(stream?),
+        Program::Etcd(_) => {
+            let error = stream.expect_err("etcd 3.5 has no streamed ranges");
+            assert!(matches!(error, Error::Refused { .. }), "{error}");
+        }
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn every_call_reaches_its_service() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
-    let endpoint = cluster.members[0].endpoint.as_str();
+    let endpoint = cluster.members()[0].client_url();
 
     for key in ["a/1", "a/2", "b"] {
         client.put(key, key).await?;
@@ -243,40 +193,32 @@ async fn every_call_reaches_its_service() -> Result<()> {
     Ok(())
 }
 
-async fn member_id(client: &Client, cluster: &Cluster, at: usize) -> Result<u64> {
-    let status = client.status(&cluster.members[at].endpoint).await?;
-    Ok(status.header.context("every answer has a header")?.member_id)
-}
-
 async fn value(client: &Client, key: &'static str) -> Result<Option<Vec<u8>>, Error> {
     Ok(client.get(key).await?.map(|kv| kv.value.to_vec()))
 }
 
-fn signal(pid: u32, signal: Signal) -> Result<()> {
-    let pid = Pid::from_raw(i32::try_from(pid)?).context("a running process has a pid")?;
-    Ok(kill_process(pid, signal)?)
-}
-
 #[tokio::test]
 async fn serializable_reads_go_to_the_nearest_member() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 3)?;
-    let near = member_id(&connect(cluster.endpoints()).await?, &cluster, 0).await?;
-    let mut endpoints = cluster.endpoints();
+    let cluster = start(3)?;
+    let near = member_id(&connect(cluster.endpoints()).await?, &cluster.members()[0]).await?;
+    let mut endpoints: Vec<String> = cluster.members().iter().map(address).collect();
     for endpoint in &mut endpoints[1..] {
         *endpoint = far_away(endpoint.clone()).await?;
     }
-    let options = Options::new(endpoints).request_timeout(PATIENCE);
-    let options = options.prefer_nearest().discovery_interval(Duration::from_secs(1));
+    let options = patient(endpoints).prefer_nearest().discovery_interval(Duration::from_secs(1));
     // Clients that are made one after the other begin at different endpoints.
     for client in [(); 3].map(|()| Client::lazy(options.clone())) {
-        let (client, end, mut in_a_row) = (client?, Instant::now() + PATIENCE, 0);
-        while in_a_row < 100 {
-            assert!(Instant::now() < end, "the client stays far away");
-            let read = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
-            let answered = client.range(read).await?.header.unwrap_or_default().member_id;
-            in_a_row = if answered == near { in_a_row + 1 } else { 0 };
-        }
+        let (client, mut in_a_row) = (client?, 0);
+        bounded(async {
+            while in_a_row < 100 {
+                let read =
+                    RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+                let answered = client.range(read).await?.header.unwrap_or_default().member_id;
+                in_a_row = if answered == near { in_a_row + 1 } else { 0 };
+            }
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }

@@ -1,17 +1,15 @@
-//! Watches that survive failures of members, against real etcd processes.
-
-mod etcd;
+//! Watches that survive failures of members.
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use kvd_client::proto::etcdserverpb::{CompactionRequest, WatchCreateRequest};
 use kvd_client::proto::mvccpb::Event;
 use kvd_client::{Client, Update, Watch, prefix_end};
-use rustix::process::{Pid, Signal, kill_process};
+use kvd_kit::wait::TIMEOUT;
 use tokio::time::timeout;
 
-use crate::etcd::{Cluster, PATIENCE, connect};
+use crate::support::{connect, put_surely, start, start_afresh, wary};
 
 fn prefix(prefix: &'static str) -> WatchCreateRequest {
     WatchCreateRequest {
@@ -24,7 +22,7 @@ fn prefix(prefix: &'static str) -> WatchCreateRequest {
 /// The next events; skips progress.
 async fn events(watch: &mut Watch) -> Result<Vec<Event>> {
     loop {
-        let update = timeout(PATIENCE, watch.next()).await?.context("the watch goes on")??;
+        let update = timeout(TIMEOUT, watch.next()).await?.context("the watch goes on")??;
         match update {
             Update::Events { events, .. } => return Ok(events),
             Update::Progress { .. } => {}
@@ -45,12 +43,10 @@ async fn values_until(watch: &mut Watch, last: &str) -> Result<Vec<String>> {
     Ok(values)
 }
 
-/// Writes numbers, each a new value, until one above `count` is written; continues through failures.
+/// Writes `count` numbers, and continues through failures.
 async fn write(client: &Client, from: usize, count: usize) -> Result<()> {
     for number in from..from + count {
-        while let Err(error) = client.put("k", number.to_string()).await {
-            ensure!(error.outcome_is_unknown(), "{error}");
-        }
+        put_surely(client, "k", &number.to_string()).await?;
     }
     Ok(())
 }
@@ -62,20 +58,18 @@ fn is_whole(values: &[String], count: usize) -> bool {
 
 #[tokio::test]
 async fn a_watch_outlives_the_members_it_is_on() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let ports = etcd::free_ports(6)?;
-    let mut cluster = Cluster::start_on(&binary, &ports)?;
-    let client = connect(cluster.endpoints()).await?;
+    let mut cluster = start(3)?;
+    let client = Client::connect(wary(cluster.endpoints())).await?;
     let mut watch = client.watch(prefix("k")).await?;
     let mut other = client.watch(prefix("")).await?;
     write(&client, 0, 10).await?;
-    // One member is killed, then another is frozen: one of the two has the watch or receives it.
+    // One member is paused, then another is killed: one of the two has the watch or receives it.
     let (stopped, killed) = (0, 1);
-    kill_process(pid(&cluster, stopped)?, Signal::STOP)?;
+    cluster.member(stopped).pause()?;
     write(&client, 10, 10).await?;
-    kill_process(pid(&cluster, stopped)?, Signal::CONT)?;
+    cluster.member(stopped).resume()?;
     connect(cluster.endpoints()).await?;
-    cluster.members[killed].kill()?;
+    cluster.member(killed).kill()?;
     write(&client, 20, 10).await?;
     // A put with an unknown outcome may have happened later, or more than once. Each execution is a revision of its
     // own, and nothing else is written.
@@ -96,15 +90,14 @@ async fn a_watch_outlives_the_members_it_is_on() -> Result<()> {
 
 #[tokio::test]
 async fn compaction_is_told() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     write(&client, 0, 5).await?;
     client.compact(CompactionRequest { revision: 4, physical: true }).await?;
     let mut watch = client.watch(WatchCreateRequest { start_revision: 2, ..prefix("k") }).await?;
-    let update = timeout(PATIENCE, watch.next()).await?.context("there is an update")??;
+    let update = timeout(TIMEOUT, watch.next()).await?.context("there is an update")??;
     assert_eq!(update, Update::Resync { compacted: 4 });
-    assert!(timeout(PATIENCE, watch.next()).await?.is_none(), "it is over");
+    assert!(timeout(TIMEOUT, watch.next()).await?.is_none(), "it is over");
     let mut watch = client.watch(WatchCreateRequest { start_revision: 4, ..prefix("k") }).await?;
     assert_eq!(values_until(&mut watch, "4").await?, ["2", "3", "4"]);
     Ok(())
@@ -112,8 +105,7 @@ async fn compaction_is_told() -> Result<()> {
 
 #[tokio::test]
 async fn a_slow_reader_loses_nothing_and_delays_nobody() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     let mut slow = client.watch(prefix("k")).await?;
     let mut quick = client.watch(prefix("k")).await?;
@@ -129,16 +121,13 @@ async fn a_slow_reader_loses_nothing_and_delays_nobody() -> Result<()> {
 
 #[tokio::test]
 async fn new_watches_do_not_wait_for_readers_of_others() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let ports = etcd::free_ports(2)?;
-    let mut cluster = Cluster::start_on(&binary, &ports)?;
+    let mut cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     // This watch is not read, and it is the only one when the stream ends.
     let slow = client.watch(prefix("k")).await?;
     write(&client, 0, 200).await?;
-    cluster.members[0].kill()?;
-    let again = Cluster::start_on(&binary, &ports)?;
-    connect(again.endpoints()).await?;
+    start_afresh(&mut cluster)?;
+    connect(cluster.endpoints()).await?;
     for _ in 0..100 {
         client.watch(prefix("k")).await?;
     }
@@ -148,8 +137,7 @@ async fn new_watches_do_not_wait_for_readers_of_others() -> Result<()> {
 
 #[tokio::test]
 async fn many_watches_share_a_stream_and_end_when_dropped() -> Result<()> {
-    let Some(binary) = etcd::find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&binary, 1)?;
+    let cluster = start(1)?;
     let client = connect(cluster.endpoints()).await?;
     let mut watches = Vec::new();
     for _ in 0..500 {
@@ -163,12 +151,7 @@ async fn many_watches_share_a_stream_and_end_when_dropped() -> Result<()> {
     drop(watches);
     client.put("other", "1").await?;
     last.request_progress();
-    let update = timeout(PATIENCE, last.next()).await?.context("it goes on")??;
+    let update = timeout(TIMEOUT, last.next()).await?.context("it goes on")??;
     assert_eq!(update, Update::Progress { revision: 3 });
     Ok(())
-}
-
-fn pid(cluster: &Cluster, at: usize) -> Result<Pid> {
-    let pid = cluster.members[at].pid();
-    Pid::from_raw(i32::try_from(pid)?).context("a running process has a pid")
 }

@@ -10,11 +10,12 @@ use kvd_client::concurrency::{Barrier, Held, Queue, RwLock, Semaphore, Session};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::{another, keys, on_each, session, until_keys};
+use super::{another, session, until_keys, with_client};
+use crate::support::keys;
 
 #[tokio::test]
 async fn readers_come_together_and_a_writer_alone() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let lock = RwLock::new("rw");
         let session = Arc::new(session(client).await?);
         // Both must be held at once, or this waits forever.
@@ -48,7 +49,7 @@ async fn readers_come_together_and_a_writer_alone() -> Result<()> {
 
 #[tokio::test]
 async fn readers_and_writers_under_load_never_meet() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let inside = Arc::<[AtomicUsize; 2]>::default();
         let mut tasks = JoinSet::new();
         for number in 0..6 {
@@ -84,7 +85,7 @@ async fn read_and_write(client: Client, inside: Arc<[AtomicUsize; 2]>, writes: b
 
 #[tokio::test]
 async fn no_more_hold_permits_than_there_are() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let semaphore = Semaphore::new("permits", 2);
         let own = session(client).await?;
         // Both must be held at once, or this waits forever.
@@ -124,7 +125,7 @@ async fn no_more_hold_permits_than_there_are() -> Result<()> {
 
 #[tokio::test]
 async fn a_barrier_holds_until_it_is_released() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let barrier = Barrier::new("barrier");
         barrier.wait(client).await?;
         assert!(barrier.hold(client).await?);
@@ -156,7 +157,7 @@ async fn a_barrier_holds_until_it_is_released() -> Result<()> {
 
 #[tokio::test]
 async fn a_queue_gives_each_value_to_one_taker_in_order() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let queue = Queue::new("queue");
         for number in 0..5_u8 {
             queue.enqueue(client, vec![number]).await?;

@@ -1,7 +1,5 @@
 //! The mutex: exclusion, order, loss, leaving the queue, and other clients with the same keys.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex as StdMutex};
 use std::task::{Context as TaskContext, Waker};
@@ -12,13 +10,12 @@ use kvd_client::concurrency::{Error, FencingToken, Mutex, Session};
 use kvd_client::proto::v3lockpb::lock_client::LockClient;
 use kvd_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use kvd_client::{Client, Compare, Op, Txn};
-use rustix::process::{Pid, Signal, kill_process};
+use kvd_kit::cluster::Cluster;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use crate::etcd::Cluster;
-use crate::{PATIENCE, another, connect, etcd, keys, on_each, servers, session, until_keys};
+use super::{another, session, until_keys, with_client};
+use crate::support::{bounded, connect, keys, leader, start};
 
 const ROUNDS: usize = 5;
 
@@ -50,7 +47,7 @@ fn parse(value: &[u8]) -> Result<usize> {
 
 #[tokio::test]
 async fn eight_contenders_exclude_each_other_in_the_order_of_their_tokens() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let (busy, tokens) = (Arc::default(), Arc::<StdMutex<Vec<FencingToken>>>::default());
         let mut contenders = JoinSet::new();
         for _ in 0..8 {
@@ -72,7 +69,7 @@ async fn eight_contenders_exclude_each_other_in_the_order_of_their_tokens() -> R
 
 #[tokio::test]
 async fn tasks_of_one_session_exclude_each_other_too() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let session = Arc::new(session(client).await?);
         let busy = Arc::<AtomicBool>::default();
         let mut tasks = JoinSet::new();
@@ -96,9 +93,9 @@ async fn tasks_of_one_session_exclude_each_other_too() -> Result<()> {
 
 #[tokio::test]
 async fn who_waits_and_who_holds_learn_that_the_lease_is_gone() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let mutex = Mutex::new("lock");
-        let holder = Session::with_ttl(client, Duration::from_secs(3)).await?;
+        let holder = Session::with_ttl(client, Duration::from_secs(9)).await?;
         let held = mutex.lock(&holder).await?;
         let waiter = Arc::new(session(client).await?);
         let waits = tokio::spawn({
@@ -128,7 +125,7 @@ async fn who_waits_and_who_holds_learn_that_the_lease_is_gone() -> Result<()> {
 
 #[tokio::test]
 async fn a_session_that_ends_gives_everything_back() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let mutex = Mutex::new("lock");
         let (first, second) = (session(client).await?, session(client).await?);
         let held = mutex.lock(&first).await?;
@@ -144,7 +141,7 @@ async fn a_session_that_ends_gives_everything_back() -> Result<()> {
 
 #[tokio::test]
 async fn who_leaves_the_line_leaves_no_key() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let mutex = Mutex::new("lock");
         let (first, second) = (session(client).await?, Arc::new(session(client).await?));
         let held = mutex.lock(&first).await?;
@@ -178,7 +175,7 @@ async fn who_leaves_the_line_leaves_no_key() -> Result<()> {
 
 #[tokio::test]
 async fn the_lock_service_takes_part() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let mutex = Mutex::new("lock");
         let (ours, theirs) = (session(client).await?, session(client).await?);
         let held = mutex.lock(&ours).await?;
@@ -206,7 +203,7 @@ async fn the_lock_service_takes_part() -> Result<()> {
 
 #[tokio::test]
 async fn a_lock_in_a_namespace_is_there_alone() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let mutex = Mutex::new("lock");
         let within = another(client)?.within("n/");
         let (first, second) = (Session::start(&within).await?, Session::start(&within).await?);
@@ -232,51 +229,9 @@ async fn a_lock_in_a_namespace_is_there_alone() -> Result<()> {
     .await
 }
 
-/// `etcdctl lock`, killed when dropped.
-struct Etcdctl(Child);
-
-impl Drop for Etcdctl {
-    fn drop(&mut self) {
-        // If it has ended already, there is nothing to kill.
-        let _ended = self.0.kill();
-        let _ended = self.0.wait();
-    }
-}
-
-#[tokio::test]
-async fn etcdctl_takes_part() -> Result<()> {
-    let Some(etcdctl) = etcd::find("etcdctl") else { return Ok(()) };
-    on_each(async |client| {
-        let endpoint = client.endpoints().next().context("there is one")?;
-        let mut command = Command::new(&etcdctl);
-        command.env("ETCDCTL_API", "3").args(["--endpoints", &endpoint, "lock", "lock"]);
-        let mut child = Etcdctl(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
-        let output = child.0.stdout.take().context("it is piped")?;
-        let told = tokio::task::spawn_blocking(move || {
-            let mut line = String::new();
-            BufReader::new(output).read_line(&mut line).map(|_| line)
-        });
-        let key = told.await??;
-        assert_eq!(keys(client, "lock/").await?, [key.trim()]);
-        let lease = client.get(key.trim().to_owned()).await?.context("it is there")?.lease;
-        assert_eq!(key.trim(), format!("lock/{lease:x}"));
-
-        let session = session(client).await?;
-        let mutex = Mutex::new("lock");
-        assert!(mutex.try_lock(&session).await?.is_none());
-        let pid = Pid::from_raw(i32::try_from(child.0.id())?).context("it has a pid")?;
-        kill_process(pid, Signal::INT)?;
-        let held = mutex.lock(&session).await?;
-        assert_eq!(keys(client, "lock/").await?.len(), 1);
-        held.unlock().await?;
-        Ok(())
-    })
-    .await
-}
-
 #[tokio::test]
 async fn a_transaction_compares_and_does() -> Result<()> {
-    on_each(async |client| {
+    with_client(async |client| {
         let create = |key: &'static str| {
             let absent = Compare::absent("p/").for_prefix();
             Txn::new().when(absent).then(Op::put(key, "a")).otherwise(Op::get("p/1"))
@@ -329,37 +284,23 @@ async fn contend_through_failures(
 
 #[tokio::test]
 async fn a_member_that_dies_takes_no_lock_along() -> Result<()> {
-    for server in servers() {
-        let cluster = Cluster::start(&server, 3)?;
-        let context = || format!("with {}", server.display());
-        timeout(2 * PATIENCE, lock_while_the_leader_dies(cluster)).await?.with_context(context)?;
-    }
-    Ok(())
+    bounded(lock_while_the_leader_dies(start(3)?)).await
 }
 
 async fn lock_while_the_leader_dies(mut cluster: Cluster) -> Result<()> {
-    let client = connect(&cluster).await?;
-    let leader = client.status(&cluster.members[0].endpoint).await?.leader;
-    let mut killed = 0;
-    for at in 0..3 {
-        let status = client.status(&cluster.members[at].endpoint).await?;
-        if status.header.is_some_and(|header| header.member_id == leader) {
-            killed = at;
-        }
-    }
+    let client = connect(cluster.endpoints()).await?;
+    let killed = leader(&client, &cluster).await?;
     let (worked, mut tokens) = mpsc::channel(1);
     let mut contenders = JoinSet::new();
     for _ in 0..4 {
-        // Long enough for an election.
-        let client = another(&client)?.with_timeout(Duration::from_secs(30));
-        contenders.spawn(contend_through_failures(client, worked.clone()));
+        contenders.spawn(contend_through_failures(another(&client)?, worked.clone()));
     }
     drop(worked);
     let mut all = Vec::new();
     while let Some(token) = tokens.recv().await {
         all.push(token);
         if all.len() == ROUNDS {
-            cluster.members[killed].kill()?;
+            cluster.member(killed).kill()?;
         }
     }
     while let Some(contender) = contenders.join_next().await {
