@@ -272,7 +272,8 @@ async fn answer_to(greeting: &[u8], mut stream: TcpStream) -> io::Result<Vec<u8>
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use kvd_kit::wait;
+    use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
     use crate::encryption::EncryptionArgs;
@@ -297,16 +298,22 @@ mod tests {
         Encryption::resolve(EncryptionArgs::default(), |_| None).unwrap()
     }
 
+    /// Repeats the examination until it finds this reason, because a busy machine can exceed its time limits.
+    async fn finds(endpoint: &str, reason: Hopeless) {
+        let is_found = async || Ok(examine(endpoint, &plain()).await.as_ref() == Some(&reason));
+        wait::until_async(&format!("{reason:?} is found"), is_found).await.unwrap();
+    }
+
     #[tokio::test]
     async fn ports_are_told_apart() {
         let settings = serve(|_| Some(b"\0\0\0\x04\0\0\0\0\0")).await;
         assert_eq!(examine(&settings, &plain()).await, None);
         let http = serve(|_| Some(b"HTTP/1.1 400 Bad Request\r\n\r\n")).await;
-        assert_eq!(examine(&http, &plain()).await, Some(Hopeless::OtherPort));
+        finds(&http, Hopeless::OtherPort).await;
         let tls = serve(|first| {
             Some(if first == HANDSHAKE { b"\x15\x03\x01\0\x02\x02\x46" } else { b"" })
         });
-        assert_eq!(examine(&tls.await, &plain()).await, Some(Hopeless::Tls));
+        finds(&tls.await, Hopeless::Tls).await;
         let closing = serve(|_| Some(b"")).await;
         assert_eq!(
             examine(&closing, &plain()).await,
@@ -315,7 +322,8 @@ mod tests {
         );
         let slow = serve(|_| None).await;
         assert_eq!(examine(&slow, &plain()).await, None);
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        assert_eq!(examine(&free.to_string(), &plain()).await, Some(Hopeless::Nothing));
+        let closed = TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        finds(&closed.local_addr().unwrap().to_string(), Hopeless::Nothing).await;
     }
 }

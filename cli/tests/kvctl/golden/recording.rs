@@ -8,16 +8,17 @@
 //! ! Error: …               each error on stderr
 //! ```
 //!
-//! The answers are masked as [`portable`] says, because another server has other ids, ports and sizes.
+//! The answers are masked as [`portable`] says, because another server has other ids, addresses and sizes.
 
 use std::fmt::Write as _;
+use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 
-use crate::{Answer, Case, Compare};
+use super::{Answer, Case, Compare};
 
 /// The text of a recording.
-pub(crate) fn write<'a>(answers: impl Iterator<Item = (&'static Case, &'a Answer)>) -> String {
+pub(super) fn write<'a>(answers: impl Iterator<Item = (&'static Case, &'a Answer)>) -> String {
     let mut text = String::new();
     for (Case(arguments, ..), answer) in answers {
         let code = answer.code.map_or(-1, |code| code);
@@ -32,7 +33,7 @@ pub(crate) fn write<'a>(answers: impl Iterator<Item = (&'static Case, &'a Answer
 }
 
 /// The arguments and answers of a recording.
-pub(crate) fn read(text: &str) -> Result<Vec<(String, Answer)>> {
+pub(super) fn read(text: &str) -> Result<Vec<(String, Answer)>> {
     let mut answers: Vec<(String, Answer)> = Vec::new();
     for line in text.lines() {
         let (kind, rest) = line.split_at(line.len().min(2));
@@ -55,14 +56,14 @@ pub(crate) fn read(text: &str) -> Result<Vec<(String, Answer)>> {
 
 /// Masks everything that depends on the server:
 ///
-/// - ports of the cluster, numbers of 13 digits or more, and words of 13 to 16 hexadecimal digits: these are ids,
+/// - the address of the member, numbers of 13 digits or more, and words of 13 to 16 hexadecimal digits: these are ids,
 /// - versions, sizes and percentages,
 /// - raft's terms and indexes, and all numbers in a status,
 /// - blanks and rules in tables, whose width depends on the content; 3.7 also draws them with other characters,
 /// - the hash and the size of a snapshot.
 ///
 /// Leaves out what is not compared.
-pub(crate) fn portable(answer: &mut Answer, case: &Case, ports: &[u16]) {
+pub(super) fn portable(answer: &mut Answer, case: &Case, address: Ipv4Addr) {
     let Case(arguments, _, compare) = case;
     if matches!(compare, Compare::Code | Compare::Errors) {
         answer.stdout.clear();
@@ -74,8 +75,8 @@ pub(crate) fn portable(answer: &mut Answer, case: &Case, ports: &[u16]) {
     let is_hash = arguments.contains("snapshot status");
     let mask = |text: &str| {
         let mut text = text.to_owned();
-        for (port, name) in ports.iter().zip(["CLIENT", "PEER"]) {
-            text = text.replace(&format!(":{port}"), &format!(":{name}"));
+        for (port, name) in [(2379, "CLIENT"), (2380, "PEER")] {
+            text = text.replace(&format!("{address}:{port}"), &format!("127.0.0.1:{name}"));
         }
         if is_status || is_hash {
             text = without_sizes(&text).replace("??%", "0%");
@@ -171,7 +172,7 @@ fn squeezed(line: &str) -> String {
 }
 
 /// Whether kvctl on kvd answers otherwise than this release of etcd, for a reason.
-pub(crate) fn differs(case: &Case, release: &str) -> bool {
+pub(super) fn differs(case: &Case, release: &str) -> bool {
     // The reason, the releases, and the beginnings of the cases' arguments.
     const REASONS: &[(&str, &[&str], &[&str])] = &[
         (
@@ -202,7 +203,7 @@ pub(crate) fn differs(case: &Case, release: &str) -> bool {
 }
 
 /// Whether kvctl answers as etcd's tools only under their names.
-pub(crate) fn is_only_under_etcds_names(case: &Case) -> bool {
+pub(super) fn is_only_under_etcds_names(case: &Case) -> bool {
     ["etcdutl", "role list -w fields", "role get r -w fields"]
         .iter()
         .any(|begin| case.0.starts_with(begin))

@@ -1,20 +1,17 @@
 //! Slips lose no data: kvctl asks before it deletes several keys, a dry run writes nothing, and guarded writes fail if
-//! the key is not as expected. Runs against a real etcd.
-
-#[path = "../../client/tests/etcd/mod.rs"]
-mod etcd;
+//! the key is not as expected.
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use std::time::Instant;
+use std::process::{Command, Output};
 
 use anyhow::{Context, Result, ensure};
+use kvd_kit::cluster::Cluster;
+use kvd_kit::running;
 use tempfile::TempDir;
 
-use crate::etcd::{Cluster, PATIENCE, find};
+use crate::support::{KVCTL, endpoint, patient, start};
 
 /// A store with keys, and kvctl to use it.
 struct Scene {
@@ -32,25 +29,21 @@ struct Told {
 
 impl Scene {
     /// The keys are `/a/1` to `/a/7`, each with the value `old`.
-    fn new() -> Result<Option<Self>> {
-        let Some(binary) = find("etcd") else { return Ok(None) };
-        let scene = Self { cluster: Cluster::start(&binary, 1)?, folder: TempDir::new()? };
-        let begin = Instant::now();
-        while scene.kvctl(&["put", "/a/1", "old"])?.code != Some(0) {
-            ensure!(begin.elapsed() < PATIENCE, "etcd does not start");
-        }
-        for at in 2..=7 {
+    fn new() -> Result<Self> {
+        let scene = Self { cluster: start(1)?, folder: TempDir::new()? };
+        for at in 1..=7 {
             scene.works(&["put", &format!("/a/{at}"), "old"])?;
         }
-        Ok(Some(scene))
+        Ok(scene)
     }
 
-    /// kvctl without variables and contexts of the test run.
+    /// A command with the contexts of this scene.
     fn command(&self, program: &OsStr) -> Command {
-        let mut command = Command::new(program);
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        let mut command = patient(program);
+        // `kvctl edit` prefers it to `EDITOR`.
+        command.env_remove("VISUAL");
         command.env("XDG_CONFIG_HOME", self.folder.path()).env("TMPDIR", self.folder.path());
-        command.env("KVCTL_ENDPOINTS", &self.cluster.members[0].endpoint);
+        command.env("KVCTL_ENDPOINTS", endpoint(&self.cluster));
         command
     }
 
@@ -59,7 +52,7 @@ impl Scene {
     }
 
     fn kvctl_with(&self, arguments: &[&str], input: &[u8], env: &[(&str, &str)]) -> Result<Told> {
-        let mut command = self.command(env!("CARGO_BIN_EXE_kvctl").as_ref());
+        let mut command = self.command(KVCTL.as_ref());
         command.args(arguments).envs(env.iter().copied());
         run(command, input)
     }
@@ -74,7 +67,7 @@ impl Scene {
     /// Runs kvctl at a terminal, where these lines are typed.
     fn at_terminal(&self, line: &str, typed: &str) -> Result<Told> {
         let mut command = self.command("script".as_ref());
-        let line = format!("{} {line}", env!("CARGO_BIN_EXE_kvctl"));
+        let line = format!("{KVCTL} {line}");
         command.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
         run(command, typed.as_bytes())
     }
@@ -96,20 +89,14 @@ impl Scene {
 }
 
 fn run(mut command: Command, input: &[u8]) -> Result<Told> {
-    let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut process = piped.spawn().with_context(|| format!("{:?}", piped.get_program()))?;
-    let mut stdin = process.stdin.take().context("stdin is piped")?;
-    // A command that reads no input may have ended already.
-    let _written = stdin.write_all(input);
-    drop(stdin);
-    let Output { status, stdout, stderr } = process.wait_with_output()?;
+    let Output { status, stdout, stderr } = running::output(&mut command, input)?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     Ok(Told { stdout: text(stdout), stderr: text(stderr), code: status.code() })
 }
 
 #[test]
 fn several_keys_are_deleted_only_after_a_yes() -> Result<()> {
-    let Some(scene) = Scene::new()? else { return Ok(()) };
+    let scene = Scene::new()?;
     let refused = scene.at_terminal("del --prefix /a/", "n\n")?;
     for part in ["7 keys with the prefix /a/", "/a/1", "/a/5", "and 2 more", "[y/N]"] {
         ensure!(refused.stdout.contains(part), "{part}: {refused:?}");
@@ -133,7 +120,7 @@ fn several_keys_are_deleted_only_after_a_yes() -> Result<()> {
 
 #[test]
 fn scripts_are_not_asked() -> Result<()> {
-    let Some(scene) = Scene::new()? else { return Ok(()) };
+    let scene = Scene::new()?;
     let told = scene.kvctl(&["del", "--prefix", ""])?;
     assert_eq!((told.stdout.as_str(), told.stderr.as_str(), told.code), ("7\n", "", Some(0)));
     Ok(())
@@ -147,7 +134,7 @@ fn revision(scene: &Scene) -> Result<i64> {
 
 #[test]
 fn a_dry_run_writes_nothing() -> Result<()> {
-    let Some(scene) = Scene::new()? else { return Ok(()) };
+    let scene = Scene::new()?;
     let granted = scene.works(&["lease", "grant", "1000"])?;
     let lease = granted.split(' ').nth(1).context("a grant names its lease")?;
     scene.works(&["put", "/l", "x", "--lease", lease])?;
@@ -204,7 +191,7 @@ fn a_dry_run_writes_nothing() -> Result<()> {
 
 #[test]
 fn a_guarded_put_keeps_what_another_client_wrote() -> Result<()> {
-    let Some(scene) = Scene::new()? else { return Ok(()) };
+    let scene = Scene::new()?;
     let refused = scene.kvctl(&["put", "/a/1", "new", "--if-absent"])?;
     ensure!(refused.code == Some(1) && refused.stderr.contains("exists already"), "{refused:?}");
     assert_eq!(scene.works(&["put", "/b", "new", "--if-absent"])?, "OK\n");
@@ -221,7 +208,7 @@ fn a_guarded_put_keeps_what_another_client_wrote() -> Result<()> {
 
 #[test]
 fn a_file_is_written_byte_for_byte() -> Result<()> {
-    let Some(scene) = Scene::new()? else { return Ok(()) };
+    let scene = Scene::new()?;
     let bytes: Vec<u8> = (0..=u8::MAX).chain(*b"\n\n").collect();
     let file = scene.folder.path().join("bytes");
     fs::write(&file, &bytes)?;
@@ -229,7 +216,7 @@ fn a_file_is_written_byte_for_byte() -> Result<()> {
     let told = scene.kvctl_with(&["put", "/c", "--from-file", "-"], &bytes, &[])?;
     ensure!(told.code == Some(0), "{told:?}");
     for key in ["/b", "/c"] {
-        let mut command = scene.command(env!("CARGO_BIN_EXE_kvctl").as_ref());
+        let mut command = scene.command(KVCTL.as_ref());
         let read = command.args(["get", key, "--print-value-only"]).output()?.stdout;
         ensure!(read == [&bytes[..], b"\n"].concat(), "{key}: {read:?}");
     }
@@ -240,7 +227,7 @@ fn a_file_is_written_byte_for_byte() -> Result<()> {
 
 #[test]
 fn an_edited_text_is_never_lost() -> Result<()> {
-    let Some(scene) = Scene::new()? else { return Ok(()) };
+    let scene = Scene::new()?;
     let edit = |editor: &str| scene.kvctl_with(&["edit", "/a/1"], b"", &[("EDITOR", editor)]);
     let done = edit("sed -i s/old/new/")?;
     ensure!(done.stdout == "OK\n" && scene.value("/a/1")? == "new\n", "{done:?}");
@@ -248,7 +235,7 @@ fn an_edited_text_is_never_lost() -> Result<()> {
     let same = edit("true")?;
     ensure!(same.code == Some(0) && revision(&scene)? == before, "{same:?}");
 
-    let meanwhile = format!("{} put /a/1 other; sed -i s/new/mine/", env!("CARGO_BIN_EXE_kvctl"));
+    let meanwhile = format!("{KVCTL} put /a/1 other; sed -i s/new/mine/");
     let conflict = edit(&meanwhile)?;
     let named = conflict.stderr.trim_end().split("your text is in ").nth(1);
     let file = Path::new(named.with_context(|| format!("{conflict:?}"))?);
@@ -263,15 +250,15 @@ fn an_edited_text_is_never_lost() -> Result<()> {
 
 #[test]
 fn a_context_names_the_cluster() -> Result<()> {
-    let Some(scene) = Scene::new()? else { return Ok(()) };
-    let endpoint = scene.cluster.members[0].endpoint.as_str();
+    let scene = Scene::new()?;
+    let endpoint = &endpoint(&scene.cluster);
     scene.works(&["context", "add", "a", "--endpoints", endpoint, "--user", "root:secret"])?;
     let file = fs::read_to_string(scene.folder.path().join("kvctl/config.yaml"))?;
     ensure!(file.contains(endpoint) && !file.contains("secret"), "{file}");
     scene.works(&["context", "import", "env", "--name", "b"])?;
     scene.works(&["context", "use", "b"])?;
     let without_variable = |arguments: &[&str]| {
-        let mut command = scene.command(env!("CARGO_BIN_EXE_kvctl").as_ref());
+        let mut command = scene.command(KVCTL.as_ref());
         command.env_remove("KVCTL_ENDPOINTS").args(arguments);
         run(command, b"")
     };

@@ -1,36 +1,29 @@
-//! kvctl prints what etcd's tools print. Both get the same invocations, each against a fresh real etcd with the same
-//! addresses and therefore the same ids, and their outputs are compared byte by byte. Values that differ between runs
-//! are masked: times, lease ids, sizes on disk.
+//! Invocations for which kvctl prints what etcd's tools print. Values that differ between runs are masked: times, lease
+//! ids, sizes on disk.
 //!
 //! The answers of etcd 3.6 and 3.7 are also recorded, so that kvctl on kvd can be compared with them without an etcd.
 
-#[path = "golden/closed.rs"]
 mod closed;
-#[path = "../../client/tests/etcd/mod.rs"]
-mod etcd;
-#[path = "golden/mask.rs"]
 mod mask;
-#[path = "golden/names.rs"]
 mod names;
-#[path = "golden/operator.rs"]
 mod operator;
-#[path = "golden/recording.rs"]
 mod recording;
-#[path = "golden/wire.rs"]
 mod wire;
 
-use std::io::Write;
+use std::fs;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::{env, fs};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
+use kvd_kit::cluster::{Program, loopback_address};
+use kvd_kit::programs::Etcd;
+use kvd_kit::{running, settings};
 use tempfile::TempDir;
 
-use crate::closed::Closed;
-use crate::etcd::{Cluster, find, free_ports};
-use crate::mask::{after, mask, without_blanks};
+pub(crate) use self::closed::Closed;
+use self::mask::{after, mask, without_blanks};
+use crate::support::{KVCTL, RECORD, Single, bare, patient, recorded, recording_path};
 
 /// One invocation: its arguments, separated by blanks (`''` is an empty one, `$LEASE` the last granted lease, `_`
 /// inside an argument stands for a blank), and its stdin.
@@ -51,17 +44,14 @@ pub(crate) enum Compare {
 }
 use Compare::{All, Code, Errors, Stdout};
 
+/// The releases whose answers are recorded.
+const RECORDED: [&str; 2] = ["3.6", "3.7"];
+
 /// The first case after which keys are missing. The snapshot is made before it.
 const DELETES: &str = "del a";
 
 /// etcdctl writes the key before it notices the unsupported format, so later revisions differ.
 const LAST: &[Case] = &[Case("put x 1 -w table", "", All)];
-
-/// The answers of etcd's tools on their own server.
-const RECORDINGS: &[(&str, &str)] = &[
-    ("3.6", include_str!("golden/recorded/3.6.txt")),
-    ("3.7", include_str!("golden/recorded/3.7.txt")),
-];
 
 const CASES: &[Case] = &[
     // Single members, before the first write.
@@ -303,43 +293,24 @@ const CASES: &[Case] = &[
     Case("--endpoints=127.0.0.1:1 --command-timeout=300ms endpoint health -w json", "", All),
 ];
 
-#[test]
-fn both_tools_print_the_same() -> Result<()> {
-    let (Some(server), Some(theirs)) = (find("etcd"), Tools::of_etcd()) else { return Ok(()) };
-    compare(&server, &theirs)
-}
-
-#[test]
-fn newer_tools_print_the_same() -> Result<()> {
-    newer().iter().try_for_each(|(_, folder)| compare(&folder.join("etcd"), &Tools::within(folder)))
-}
-
-/// The folders of newer releases of etcd, with the names of their recordings.
-fn newer() -> Vec<(&'static str, PathBuf)> {
-    let releases = [("3.6", "KVD_ETCD_36"), ("3.7", "KVD_ETCD_37")];
-    let set = |(release, variable)| match env::var_os(variable) {
-        Some(folder) => Some((release, PathBuf::from(folder))),
-        None => {
-            let required = env::var("KVD_REQUIRE_ALL").is_ok_and(|value| value == "1");
-            assert!(!required, "{variable} names no folder of etcd {release}");
-            eprintln!("SKIPPED: {variable} names no folder of etcd {release}");
-            None
-        }
-    };
-    releases.into_iter().filter_map(set).collect()
-}
-
-/// Runs all cases with both tools, on a fresh server for each.
-fn compare(server: &Path, theirs: &Tools) -> Result<()> {
-    let (closed, ports) = (Closed::hold()?, free_ports(2)?);
-    let mut theirs = answers(server, theirs, &ports, &closed)?;
+/// Runs all cases with the tools of this release and with kvctl, each on a fresh etcd with the same address and
+/// therefore the same ids, and compares the outputs byte by byte. With `KVD_RECORD=1`, also records the answers of
+/// etcd's tools.
+#[allow(dead_code, reason = "only the peers have an etcd")]
+pub(crate) fn compare(etcd: Etcd) -> Result<()> {
+    let (server, closed, address) = (Program::etcd_of(etcd)?, Closed::hold()?, loopback_address());
+    let tools = Tools { etcdctl: etcd.program("etcdctl")?, etcdutl: etcd.program("etcdutl")? };
+    let mut theirs = answers(&server, &tools, address, &closed)?;
+    let release = etcd.version().rsplit_once('.').map_or("", |(release, _)| release);
+    if settings::is_recording() && RECORDED.contains(&release) {
+        let mut answers = theirs.clone();
+        make_portable(&mut answers, address);
+        fs::write(recording_path(release), recording::write(cases().zip(&answers)))?;
+    }
     let (_folder, links) = Tools::links()?;
-    let version = cases().zip(&theirs).find(|(case, _)| case.0 == "version");
-    let version = version.map(|(_, answer)| answer.stdout.trim_end().to_owned());
-    let release = version.as_deref().and_then(|version| version.rsplit(' ').next()).unwrap_or("");
     // kvctl's own output follows etcd 3.5. Under etcd's names, it follows 3.6.
     let tools = if release == "3.5" { Tools::kvctl() } else { links };
-    let mut ours = answers(server, &tools, &ports, &closed)?;
+    let mut ours = answers(&server, &tools, address, &closed)?;
     let is_compared = |case: &Case| match release {
         "3.5" => {
             let newer = [names::CASES, names::FAILURES];
@@ -352,35 +323,25 @@ fn compare(server: &Path, theirs: &Tools) -> Result<()> {
     for (case, answer) in cases().chain(cases()).zip(theirs.iter_mut().chain(&mut ours)) {
         // The status changes while a cluster starts.
         if is_newer || case.0.contains("endpoint status") {
-            recording::portable(answer, case, &ports);
+            recording::portable(answer, case, address);
         }
     }
     let pairs = cases().zip(theirs.iter().zip(&ours));
     report(&format!("kvctl on etcd {release}"), pairs.filter(|(case, _)| is_compared(case)))
 }
 
-/// kvctl under etcd's names answers on kvd as etcd's tools did on etcd. The program in `KVD_BINARY` is kvd, or the one
-/// beside kvctl.
-#[test]
-fn recorded_answers_are_given_on_kvd() -> Result<()> {
-    let beside = Path::new(env!("CARGO_BIN_EXE_kvctl")).with_file_name("kvd");
-    let server = env::var_os("KVD_BINARY").map_or(beside, PathBuf::from);
-    if !server.is_file() {
-        ensure!(env::var("KVD_REQUIRE_ALL").as_deref() != Ok("1"), "KVD_BINARY names no kvd");
-        eprintln!("SKIPPED: KVD_BINARY names no kvd");
-        return Ok(());
-    }
-    let (closed, ports) = (Closed::hold()?, free_ports(2)?);
+/// Compares kvctl under etcd's names on kvd with the recorded answers of etcd's tools on etcd.
+#[allow(dead_code, reason = "the peers do not repeat it")]
+pub(crate) fn compare_with_recordings() -> Result<()> {
+    let (closed, address) = (Closed::hold()?, loopback_address());
     let (_folder, links) = Tools::links()?;
-    let mut ours = answers(&server, &links, &ports, &closed)?;
-    for (case, answer) in cases().zip(&mut ours) {
-        recording::portable(answer, case, &ports);
-    }
+    let mut ours = answers(&Program::kvd()?, &links, address, &closed)?;
+    make_portable(&mut ours, address);
     let mut results = Vec::new();
-    for (release, text) in RECORDINGS {
-        let recorded = recording::read(text)?;
+    for release in RECORDED {
+        let recorded = recording::read(&recorded(release)?)?;
         let all = cases().map(|case| case.0).eq(recorded.iter().map(|(arguments, _)| arguments));
-        ensure!(all, "the cases have changed since etcd {release} was recorded: see `record`");
+        ensure!(all, "the recording of etcd {release} has other cases. {RECORD}");
         let pairs = cases().zip(recorded.iter().map(|(_, answer)| answer).zip(&ours));
         let same = pairs.filter(|(case, _)| !recording::differs(case, release));
         results.push(report(&format!("kvctl on kvd, and etcd {release}"), same));
@@ -388,25 +349,8 @@ fn recorded_answers_are_given_on_kvd() -> Result<()> {
     results.into_iter().collect()
 }
 
-/// Records the answers of etcd's tools on etcd:
-///
-/// ```text
-/// KVD_ETCD_36=/folder KVD_ETCD_37=/folder cargo test -p kvctl --test golden -- --ignored record
-/// ```
-#[test]
-#[ignore = "it writes files of this repository"]
-fn record() -> Result<()> {
-    for (release, folder) in newer() {
-        let (closed, ports) = (Closed::hold()?, free_ports(2)?);
-        let tools = Tools::within(&folder);
-        let mut answers = answers(&folder.join("etcd"), &tools, &ports, &closed)?;
-        for (case, answer) in cases().zip(&mut answers) {
-            recording::portable(answer, case, &ports);
-        }
-        let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/recorded");
-        fs::write(files.join(format!("{release}.txt")), recording::write(cases().zip(&answers)))?;
-    }
-    Ok(())
+fn make_portable(answers: &mut [Answer], address: Ipv4Addr) {
+    cases().zip(answers).for_each(|(case, answer)| recording::portable(answer, case, address));
 }
 
 /// Prints the differences between pairs of answers, and fails if there are any.
@@ -435,17 +379,9 @@ struct Tools {
 }
 
 impl Tools {
-    fn of_etcd() -> Option<Self> {
-        Some(Self { etcdctl: find("etcdctl")?, etcdutl: find("etcdutl")? })
-    }
-
-    fn within(folder: &Path) -> Self {
-        Self { etcdctl: folder.join("etcdctl"), etcdutl: folder.join("etcdutl") }
-    }
-
     /// kvctl under its own name.
     fn kvctl() -> Self {
-        let kvctl = PathBuf::from(env!("CARGO_BIN_EXE_kvctl"));
+        let kvctl = PathBuf::from(KVCTL);
         Self { etcdctl: kvctl.clone(), etcdutl: kvctl }
     }
 
@@ -454,34 +390,11 @@ impl Tools {
         let folder = TempDir::new()?;
         let link = |name: &str| {
             let link = folder.path().join(name);
-            symlink(env!("CARGO_BIN_EXE_kvctl"), &link).map(|()| link)
+            symlink(KVCTL, &link).map(|()| link)
         };
         let tools = Self { etcdctl: link("etcdctl")?, etcdutl: link("etcdutl")? };
         Ok((folder, tools))
     }
-}
-
-/// etcdctl has these since 3.6.
-#[test]
-fn a_downgrade_is_checked() -> Result<()> {
-    let Some(server) = find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&server, 1)?;
-    let kvctl = Path::new(env!("CARGO_BIN_EXE_kvctl"));
-    let closed = Closed::hold()?;
-    let scene = Scene { endpoint: &cluster.members[0].endpoint, closed: &closed };
-    let asked = |line| invoke(kvctl, &scene, line, "", &[]);
-    let done = asked("downgrade validate 3.4 --command-timeout=60s")?;
-    ensure!(done.stdout.starts_with("Downgrade validate success, cluster version 3."), "{done:?}");
-    for (line, code, error) in [
-        ("downgrade validate", 128, "TARGET_VERSION not provided"),
-        ("downgrade enable 3.4 3.5", 128, "too many arguments"),
-        ("downgrade cancel", 1, "etcdserver: no inflight downgrade job"),
-    ] {
-        let refused = asked(line)?;
-        let expected = (Some(code), vec![format!("Error: {error}")]);
-        ensure!((refused.code, refused.errors.clone()) == expected, "{line}: {refused:?}");
-    }
-    Ok(())
 }
 
 fn cases() -> impl Iterator<Item = &'static Case> {
@@ -501,7 +414,7 @@ fn cases() -> impl Iterator<Item = &'static Case> {
 }
 
 /// The masked output of an invocation.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Answer {
     stdout: String,
     errors: Vec<String>,
@@ -515,14 +428,16 @@ struct Scene<'a> {
 }
 
 /// Runs every invocation with these tools, against a server without other clients.
-fn answers(server: &Path, tools: &Tools, ports: &[u16], closed: &Closed) -> Result<Vec<Answer>> {
-    let cluster = Cluster::start_on(server, ports)?;
+fn answers(
+    server: &Program,
+    tools: &Tools,
+    address: Ipv4Addr,
+    closed: &Closed,
+) -> Result<Vec<Answer>> {
+    let member = Single::start(server, address, &[])?;
     let files = TempDir::new()?;
-    let endpoint = &cluster.members[0].endpoint;
+    let endpoint = &member.endpoint;
     let scene = Scene { endpoint, closed };
-    let kvctl = Path::new(env!("CARGO_BIN_EXE_kvctl"));
-    let ready = invoke(kvctl, &scene, "get started --command-timeout=60s", "", &[])?;
-    ensure!(ready.code == Some(0), "the server did not start: {ready:?}");
     let mut known = ["$LEASE", "$MEMBER", "$SELF"].map(|name| (name, String::new())).to_vec();
     let file = files.path().join("snapshot").to_string_lossy().into_owned();
     known.push(("$FILE", file.clone()));
@@ -555,13 +470,7 @@ fn invoke(
     input: &str,
     known: &[(&str, String)],
 ) -> Result<Answer> {
-    let mut command = Command::new(tool);
-    for (name, _) in env::vars_os() {
-        let name_text = name.to_string_lossy();
-        if name_text.starts_with("ETCDCTL_") || name_text.starts_with("KVCTL_") {
-            command.env_remove(&name);
-        }
-    }
+    let mut command = if line.contains("-timeout") { bare(tool) } else { patient(tool) };
     if !line.contains("--endpoints") && !tool.ends_with("etcdutl") {
         command.env("ETCDCTL_ENDPOINTS", scene.endpoint);
     }
@@ -572,13 +481,9 @@ fn invoke(
             word => value.unwrap_or_else(|| scene.closed.real(word).replace('_', " ")),
         });
     }
-    let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut process = piped.spawn().with_context(|| format!("starting {}", tool.display()))?;
-    let mut stdin = process.stdin.take().context("stdin is piped")?;
-    // A tool that reads no input may have ended already.
-    let _ = stdin.write_all(input.as_bytes());
-    drop(stdin);
-    let output = process.wait_with_output()?;
+    let output = running::output(&mut command, input.as_bytes())?;
+    // Further cases could hang as long.
+    ensure!(output.status.code().is_some(), "{line} was killed: {output:?}");
     let stderr = String::from_utf8_lossy(&output.stderr);
     let is_error = |line: &&str| {
         ["Error: ", "Failed to ", "Invalid command", "watch was canceled"]

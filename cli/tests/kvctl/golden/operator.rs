@@ -4,8 +4,8 @@
 //! No URL is added twice, because etcd derives a member's id from its URLs and the current second, and refuses the id
 //! of a removed member.
 
-use crate::Case;
-use crate::Compare::{All, Code, Stdout};
+use super::Case;
+use super::Compare::{All, Code, Stdout};
 
 /// `$MEMBER` is the last added member, `$SELF` the asked one.
 pub(crate) const CASES: &[Case] = &[

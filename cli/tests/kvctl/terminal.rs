@@ -1,22 +1,18 @@
 //! kvctl on a terminal: questions, progress, the screen of `top`, and completion. `tmux` is the terminal.
 
-#[path = "../../client/tests/etcd/mod.rs"]
-mod etcd;
-
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread::park_timeout;
-use std::time::{Duration, Instant};
-use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::programs;
+use kvd_kit::wait::{self, TIMEOUT};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::etcd::{Cluster, PATIENCE, find, servers};
+use crate::support::{self, KVCTL, start_of, works};
 
-/// Pause between two looks at the screen.
-const LOOK: Duration = Duration::from_millis(50);
 /// The shell's prompt.
 const PROMPT: &str = "ready>";
 
@@ -27,21 +23,18 @@ struct Terminal {
 }
 
 impl Terminal {
-    /// `None` if there is no tmux.
-    fn open(endpoints: &[String]) -> Result<Option<Self>> {
-        let Some(tmux) = find("tmux") else { return Ok(None) };
-        let terminal = Self { tmux, folder: TempDir::new()? };
-        let program = Path::new(env!("CARGO_BIN_EXE_kvctl"));
-        let folder = program.parent().context("a program is in a folder")?.display();
-        let path = env::var("PATH")?;
+    fn open(endpoints: &[String]) -> Result<Self> {
+        let terminal = Self { tmux: programs::find("tmux")?, folder: TempDir::new()? };
+        let path = programs::path_with(Path::new(KVCTL).parent().map(Path::to_owned))?;
         let shell = [
             "env",
             "--ignore-environment",
             "TERM=screen",
             "LC_ALL=C.UTF-8",
-            &format!("PATH={folder}:{path}"),
+            &format!("PATH={}", path.display()),
             &format!("PS1={PROMPT} "),
             &format!("KVCTL_ENDPOINTS={}", endpoints.join(",")),
+            &format!("KVCTL_COMMAND_TIMEOUT={}s", TIMEOUT.as_secs()),
             "bash",
             "--norc",
             "--noprofile",
@@ -49,7 +42,7 @@ impl Terminal {
         let window = ["-f", "/dev/null", "new-session", "-d", "-x", "160", "-y", "40"];
         terminal.tmux(&[&window[..], &shell[..]].concat())?;
         terminal.wait("the prompt", |screen| screen.ends_with(PROMPT))?;
-        Ok(Some(terminal))
+        Ok(terminal)
     }
 
     fn tmux(&self, arguments: &[&str]) -> Result<String> {
@@ -81,15 +74,11 @@ impl Terminal {
 
     /// Waits until the screen is as expected, and returns it.
     fn wait(&self, what: &str, is_there: impl Fn(&str) -> bool) -> Result<String> {
-        let begin = Instant::now();
-        loop {
+        wait::ok(&format!("{what} appears"), || {
             let screen = self.screen()?;
-            if is_there(&screen) {
-                return Ok(screen);
-            }
-            ensure!(begin.elapsed() < PATIENCE, "{what} does not appear:\n{screen}");
-            park_timeout(LOOK);
-        }
+            ensure!(is_there(&screen), "the screen:\n{screen}");
+            Ok(screen)
+        })
     }
 
     /// Waits until the command has ended, and returns what is left on the screen.
@@ -106,21 +95,21 @@ impl Drop for Terminal {
 }
 
 fn kvctl(cluster: &Cluster, line: &str) -> Result<String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvctl"));
-    command.args(["--command-timeout=60s", "--endpoints", &cluster.endpoints().join(",")]);
-    let output = command.args(line.split(' ')).output()?;
-    ensure!(output.status.success(), "{line}: {output:?}");
-    Ok(String::from_utf8(output.stdout)?)
+    works(support::kvctl(cluster).args(line.split(' ')))
 }
 
 #[test]
 fn a_person_is_asked_before_many_keys_are_deleted() -> Result<()> {
-    let Some(etcd) = find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&etcd, 1)?;
+    asks(&Program::kvd()?)?;
+    asks(&Program::etcd()?)
+}
+
+fn asks(server: &Program) -> Result<()> {
+    let cluster = start_of(server, 1)?;
     for key in ["a/1", "a/2", "b"] {
         kvctl(&cluster, &format!("put {key} x"))?;
     }
-    let Some(terminal) = Terminal::open(&cluster.endpoints())? else { return Ok(()) };
+    let terminal = Terminal::open(&cluster.endpoints())?;
     for (answer, left) in [("n", "a/1\na/2\nb"), ("y", "b")] {
         terminal.run("kvctl del --prefix a/")?;
         let asked = terminal.wait("the question", |screen| screen.ends_with("[y/N]"))?;
@@ -138,10 +127,13 @@ fn a_person_is_asked_before_many_keys_are_deleted() -> Result<()> {
 
 #[test]
 fn a_long_command_shows_its_progress_until_it_ends() -> Result<()> {
-    let Some(etcd) = find("etcd") else { return Ok(()) };
-    let cluster = Cluster::start(&etcd, 1)?;
-    kvctl(&cluster, "get a")?;
-    let Some(terminal) = Terminal::open(&cluster.endpoints())? else { return Ok(()) };
+    shows_progress(&Program::kvd()?)?;
+    shows_progress(&Program::etcd()?)
+}
+
+fn shows_progress(server: &Program) -> Result<()> {
+    let cluster = start_of(server, 1)?;
+    let terminal = Terminal::open(&cluster.endpoints())?;
     let is_shown = |screen: &str| screen.contains("writing") && screen.contains("of 9,000");
     terminal.run("kvctl check perf")?;
     terminal.wait("the progress", is_shown)?;
@@ -152,15 +144,12 @@ fn a_long_command_shows_its_progress_until_it_ends() -> Result<()> {
     // Programs that read stderr get only the error, however long the command takes.
     let errors = terminal.folder.path().join("errors");
     terminal.run(&format!("kvctl check perf 2>{}", errors.display()))?;
-    let begin = Instant::now();
     let written = || -> Result<Option<i64>> {
         let json = kvctl(&cluster, "get /etcdctl-check-perf/ --prefix --count-only -o json")?;
         Ok(serde_json::from_str::<Value>(&json)?["count"].as_i64())
     };
     // That takes three seconds.
-    while written()?.context("a number")? < 450 {
-        ensure!(begin.elapsed() < PATIENCE, "the check does not write");
-    }
+    wait::until("the check writes", || Ok(written()?.context("a number")? >= 450))?;
     terminal.press("C-c")?;
     terminal.end()?;
     assert_eq!(fs::read_to_string(errors)?, "Error: context canceled\n");
@@ -169,49 +158,35 @@ fn a_long_command_shows_its_progress_until_it_ends() -> Result<()> {
 
 #[test]
 fn top_shows_every_member_until_q() -> Result<()> {
-    for server in servers() {
-        let mut cluster = Cluster::start(&server, 3)?;
-        kvctl(&cluster, "put a x")?;
-        let Some(terminal) = Terminal::open(&cluster.endpoints())? else { return Ok(()) };
-        terminal.run("kvctl top --interval 200ms")?;
-        let screen = terminal.wait("a leader and two followers", |screen| {
-            let count = |part: &str| screen.lines().filter(|line| line.contains(part)).count();
-            count("  leader  ") == 1 && count("  follower  ") == 2
-        })?;
-        let names = ["m0", "m1", "m2"].map(|name| screen.matches(&format!("\n{name}  ")).count());
-        assert_eq!(names, [1; 3], "{screen}");
-
-        cluster.members[0].kill()?;
-        terminal.wait("a silent member", |screen| screen.contains("m0 does not answer: "))?;
-        terminal.tmux(&["resize-window", "-x", "20", "-y", "3"])?;
-        terminal.wait("a small screen", |screen| screen.lines().all(|line| line.len() <= 20))?;
-        terminal.press("q")?;
-        let end = terminal.end()?;
-        ensure!(!end.contains("leader"), "the screen is as before: {end}");
-    }
-    Ok(())
+    shows_members(&Program::kvd()?)?;
+    shows_members(&Program::etcd()?)
 }
 
-#[test]
-fn programs_get_one_reading_of_top() -> Result<()> {
-    for server in servers() {
-        let cluster = Cluster::start(&server, 1)?;
-        kvctl(&cluster, "put a x")?;
-        let top: Value = serde_json::from_str(&kvctl(&cluster, "top --once -o json")?)?;
-        let member = &top["members"][0];
-        ensure!(top["leader"].is_string() && top["leader"] == member["id"], "{top}");
-        ensure!(top["keys"] == 1 && top["revision"] == 2, "{top}");
-        let numbers =
-            ["puts_per_second", "reads_per_second", "watchers", "db_size", "db_size_quota"];
-        ensure!(numbers.iter().all(|name| member[name].is_number()), "{top}");
-        ensure!(member["part"] == "leader" && member["behind"] == 0, "{top}");
-    }
+fn shows_members(server: &Program) -> Result<()> {
+    let mut cluster = start_of(server, 3)?;
+    kvctl(&cluster, "put a x")?;
+    let terminal = Terminal::open(&cluster.endpoints())?;
+    terminal.run("kvctl top --command-timeout 5s --interval 200ms")?;
+    let screen = terminal.wait("a leader and two followers", |screen| {
+        let count = |part: &str| screen.lines().filter(|line| line.contains(part)).count();
+        count("  leader  ") == 1 && count("  follower  ") == 2
+    })?;
+    let names = ["m0", "m1", "m2"].map(|name| screen.matches(&format!("\n{name}  ")).count());
+    assert_eq!(names, [1; 3], "{screen}");
+
+    cluster.member(0).kill()?;
+    terminal.wait("a silent member", |screen| screen.contains("m0 does not answer: "))?;
+    terminal.tmux(&["resize-window", "-x", "20", "-y", "3"])?;
+    terminal.wait("a small screen", |screen| screen.lines().all(|line| line.len() <= 20))?;
+    terminal.press("q")?;
+    let end = terminal.end()?;
+    ensure!(!end.contains("leader"), "the screen is as before: {end}");
     Ok(())
 }
 
 #[test]
 fn bash_completes_commands_and_flags() -> Result<()> {
-    let Some(terminal) = Terminal::open(&[])? else { return Ok(()) };
+    let terminal = Terminal::open(&[])?;
     terminal.run("source <(kvctl completion bash)")?;
     terminal.end()?;
     terminal.types("kvctl snapsh\tsav\t--comm\t")?;

@@ -4,20 +4,22 @@
 //! The test finds the examples of a new command by itself. Only the addresses `10.0.0.…` and the default endpoint are
 //! replaced.
 
-#[path = "../../client/tests/etcd/mod.rs"]
-mod etcd;
-
-use std::env;
 use std::fs::{self, File};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use kvd_cluster::{Member, Plan, start_cluster};
-use rustix::process::{Pid, Signal, kill_process_group};
+use kvd_kit::cluster::{Cluster, Place, Program, loopback_network, memory_folder};
+use kvd_kit::programs;
+use kvd_kit::running::Running;
+use kvd_kit::wait::TIMEOUT;
+use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
+
+use crate::support::{KVCTL, Single, bare, flags, works};
 
 /// The beginnings of examples that run until they are stopped, and a command that succeeds when the example has shown
 /// what it should. The output is in the file `$SHOWN`.
@@ -42,15 +44,12 @@ const LASTING: &[(&str, &str)] = &[
 /// Commands whose examples need files, and a script that makes them.
 const PREPARATIONS: &[(&str, &str)] = &[
     ("cluster", "printf '#!/bin/sh\\necho $@' > ssh; chmod +x ssh; PATH=.:$PATH"),
-    ("elect", "printf '#!/bin/sh\\nhostname; exec sleep 1000' > scheduler; chmod +x scheduler"),
+    ("elect", "printf '#!/bin/sh\\nuname -n; exec sleep 1000' > scheduler; chmod +x scheduler"),
     (
         "migrate",
         "mkdir -p default.etcd/member/snap; kvctl snapshot save default.etcd/member/snap/db",
     ),
 ];
-
-/// Longer than any example takes on a busy machine.
-const SECONDS_MAX: &str = "120";
 
 /// The examples of a command, as one script.
 struct Examples {
@@ -61,10 +60,7 @@ struct Examples {
 
 /// Adds the examples of a command, and of all its subcommands.
 fn collect(command: &str, all: &mut Vec<Examples>) -> Result<()> {
-    let mut kvctl = Command::new(env!("CARGO_BIN_EXE_kvctl"));
-    let output = kvctl.args(command.split_whitespace()).arg("--help").output()?;
-    ensure!(output.status.success(), "{command} --help: {output:?}");
-    let help = String::from_utf8(output.stdout)?;
+    let help = works(bare(KVCTL).args(command.split_whitespace()).arg("--help"))?;
     let mut lines = help.lines().skip_while(|line| !["Example:", "Examples:"].contains(line));
     if lines.next().is_some() {
         let script = lines.map(|line| format!("{}\n", line.trim_start())).collect();
@@ -83,49 +79,47 @@ fn collect(command: &str, all: &mut Vec<Examples>) -> Result<()> {
 
 /// A cluster, another one with a single member, and a folder with the programs.
 struct Scene {
-    programs: TempDir,
     /// The beginning of the members' addresses.
     network: String,
-    _members: Vec<Member>,
+    _clusters: (Cluster, Single),
+    programs: TempDir,
+    _data: TempDir,
 }
 
 impl Scene {
-    fn new(kvd: &Path) -> Result<Self> {
-        let programs = TempDir::new()?;
-        symlink(env!("CARGO_BIN_EXE_kvctl"), programs.path().join("kvctl"))?;
-        symlink(kvd.canonicalize()?, programs.path().join("kvd"))?;
-        // Each test process has a network of its own. Other programs use addresses in 127.0.
-        let [_, _, high, low] = std::process::id().to_be_bytes();
-        let network = format!("127.{}.{low}.", high.max(1));
-        let plan = |host: u8| {
-            let (name, url) = (format!("m{host}"), |port| format!("http://{network}{host}:{port}"));
-            let data = programs.path().join(&name);
-            Plan::new(Command::new(kvd), name, data, url(2379), url(2380))
-        };
-        let mut members = start_cluster((1..=3).map(plan).collect())?;
-        members.extend(start_cluster(vec![plan(7)])?);
-        members.iter().try_for_each(Member::wait_ready)?;
-        Ok(Self { programs, network, _members: members })
+    fn new() -> Result<Self> {
+        let (kvd, programs, data) = (Program::kvd()?, TempDir::new()?, memory_folder()?);
+        symlink(KVCTL, programs.path().join("kvctl"))?;
+        symlink(kvd.path(), programs.path().join("kvd"))?;
+        let network = loopback_network();
+        let address = |host: u8| format!("{network}{host}").parse::<Ipv4Addr>();
+        let place =
+            |host| Ok(Place { address: address(host)?, ..Place::new(data.path().to_owned()) });
+        let places = (1..=3).map(place).collect::<Result<_>>()?;
+        let clusters =
+            (Cluster::start_at(&kvd, places, &flags(3))?, Single::start(&kvd, address(7)?, &[])?);
+        Ok(Self { network, _clusters: clusters, programs, _data: data })
     }
 
     /// Runs a script, which must succeed.
     fn run(&self, script: &str) -> Result<()> {
-        let folder = TempDir::new()?;
+        let folder = memory_folder()?;
         let script = script.replace("127.0.0.1:2379", "10.0.0.1:2379");
         let script = script.replace("10.0.0.", &self.network);
-        let path = env::var_os("PATH").unwrap_or_default();
-        let paths = [self.programs.path().to_owned()].into_iter().chain(env::split_paths(&path));
+        let path = programs::path_with([self.programs.path().to_owned()])?;
         let output = folder.path().join("output");
-        let mut shell = Command::new("timeout");
-        shell.args(["--foreground", SECONDS_MAX, "bash", "-euo", "pipefail", "-c", &script]);
-        shell.env_clear().env("PATH", env::join_paths(paths)?).env("HOME", folder.path());
+        let mut shell = Command::new("bash");
+        shell.args(["-euo", "pipefail", "-c", &script]);
+        shell.env_clear().env("PATH", path).env("HOME", folder.path());
         shell.env("KVCTL_ENDPOINTS", format!("{}1:2379", self.network)).env("EDITOR", "true");
-        shell.env("KVCTL_COMMAND_TIMEOUT", "60s").current_dir(folder.path());
+        shell
+            .env("KVCTL_COMMAND_TIMEOUT", format!("{}s", TIMEOUT.as_secs()))
+            .current_dir(folder.path());
         // A file instead of a pipe, because examples that are still running would keep the pipe open.
         let file = File::create(&output)?;
         shell.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let mut shell = shell.process_group(0).spawn()?;
-        let group = Pid::from_child(&shell);
+        let mut shell = Running::start(shell.process_group(0))?;
+        let group = shell.pid();
         let ended = shell.wait();
         // Ends the examples that are still running. There may be none.
         let _ended = kill_process_group(group, Signal::KILL);
@@ -153,7 +147,7 @@ fn bounded(script: &str) -> String {
     for (number, line) in script.lines().enumerate() {
         match LASTING.iter().find(|(start, _)| line.starts_with(start)) {
             Some((_, until)) => bounded.push_str(&format!(
-                "SHOWN={number}.shown\n{{\n{line}\n}} >$SHOWN 2>&1 &\nuntil {until}; do kill -0 $!; done\n"
+                "SHOWN={number}.shown\n{{\n{line}\n}} >$SHOWN 2>&1 &\nuntil {until}; do kill -0 $!; sleep 0.05; done\n"
             )),
             None => bounded.push_str(&format!("{line}\n")),
         }
@@ -172,25 +166,28 @@ fn readme() -> Result<Examples> {
     Ok(Examples { command: "README".to_owned(), script })
 }
 
-#[test]
-fn every_example_works() -> Result<()> {
+/// Whether a script needs jq, which only the tier `peers` may use.
+pub(crate) fn needs_jq(script: &str) -> bool {
+    script.contains("| jq ")
+}
+
+/// Runs the examples whose script is selected.
+pub(crate) fn all_work(is_selected: impl Fn(&str) -> bool) -> Result<()> {
     let mut all = vec![readme()?];
     collect("", &mut all)?;
     for (start, _) in LASTING {
         let is_used = all.iter().any(|it| it.script.lines().any(|line| line.starts_with(start)));
         ensure!(is_used, "no example begins with {start:?}");
     }
-    let Some(kvd) = etcd::kvd() else { return Ok(()) };
-    let scene = Scene::new(&kvd)?;
-    let mut failures = Vec::new();
+    all.retain(|examples| is_selected(&examples.script));
+    ensure!(!all.is_empty(), "no example is selected");
+    let scene = Scene::new()?;
     for Examples { command, script } in &all {
         let family = command.split(' ').next();
         let preparation = PREPARATIONS.iter().find(|(name, _)| Some(*name) == family);
         let preparation = preparation.map_or("", |(_, preparation)| preparation);
-        if let Err(error) = scene.run(&format!("{preparation}\n{}", bounded(script))) {
-            failures.push(format!("{command}: {error}"));
-        }
+        let ran = scene.run(&format!("{preparation}\n{}", bounded(script)));
+        ran.with_context(|| format!("the examples of {command}"))?;
     }
-    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     Ok(())
 }

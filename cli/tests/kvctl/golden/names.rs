@@ -1,8 +1,8 @@
 //! Invocations whose answers depend on the name of the program: versions, wrong command lines, and the commands of
 //! etcdutl. Users and roles come last, because everything is refused to strangers after that.
 
-use crate::Case;
-use crate::Compare::{All, Code, Errors};
+use super::Case;
+use super::Compare::{All, Code, Errors};
 
 /// Wrong command lines and commands without a server. etcdctl 3.6 prints a usage text on stdout after some errors.
 pub(crate) const CASES: &[Case] = &[

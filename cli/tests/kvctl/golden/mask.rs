@@ -1,9 +1,9 @@
 //! Masks output that differs between runs.
 
-use crate::Answer;
+use super::Answer;
 
 /// Masks values that differ between any two runs.
-pub(crate) fn mask(answer: &mut Answer) {
+pub(super) fn mask(answer: &mut Answer) {
     // etcdctl prints this since 3.6.
     answer.stdout = without_took(&answer.stdout).replace("added as learner to", "added to");
     answer.errors.iter_mut().for_each(|line| *line = without_took(line));
@@ -45,8 +45,9 @@ pub(crate) fn mask(answer: &mut Answer) {
     let lines = answer.stdout.split('\n');
     let lines: Vec<&str> = lines.map(|line| if is_lease(line) { "MASKED" } else { line }).collect();
     answer.stdout = lines.join("\n");
-    for size in ["16 kB", "20 kB", "25 kB", "29 kB", "33 kB"] {
-        answer.stdout = answer.stdout.replace(size, "?? kB");
+    // The size of etcd's file depends on how its writes were batched.
+    for size in 10..100 {
+        answer.stdout = answer.stdout.replace(&format!("{size} kB"), "?? kB");
     }
     answer.stdout = without_percentages(&answer.stdout);
     // Members are sorted by id, and the ids differ.
@@ -73,7 +74,7 @@ fn without_percentages(text: &str) -> String {
 }
 
 /// Ids with fewer digits are padded with blanks.
-pub(crate) fn without_blanks(text: &str) -> String {
+pub(super) fn without_blanks(text: &str) -> String {
     let mut text = text.to_owned();
     for before in ["Member ", "cluster "] {
         while text.contains(&format!("{before} ")) {
@@ -105,7 +106,7 @@ fn without_took(text: &str) -> String {
 }
 
 /// The word after a mark.
-pub(crate) fn after<'a>(text: &'a str, mark: &str) -> Option<&'a str> {
+pub(super) fn after<'a>(text: &'a str, mark: &str) -> Option<&'a str> {
     let start = text.find(mark)? + mark.len();
     let rest = &text[start..];
     let end = rest.find(|c: char| !(c.is_alphanumeric() || c == '.')).unwrap_or(rest.len());

@@ -1,0 +1,28 @@
+//! kvctl against the kvd of this workspace. The modules `held`, `mirror`, `mistakes`, `reads` and `writes` are shared
+//! with `peers.rs`, which runs them against etcd.
+
+// Tests start in the order of their names, and this module has the longest ones.
+mod answers;
+mod completion;
+mod diagnosis;
+mod examples;
+mod golden;
+mod guarded;
+mod held;
+mod holder;
+mod mirror;
+mod mistakes;
+mod moments;
+mod office;
+mod reads;
+mod serverless;
+mod streams;
+mod support;
+mod writes;
+
+use kvd_kit::cluster::Program;
+
+/// The server of the shared modules.
+fn server() -> anyhow::Result<Program> {
+    Program::kvd()
+}
