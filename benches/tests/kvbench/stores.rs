@@ -1,0 +1,135 @@
+//! kvbench starts a store and measures it. The tests check the reports, and not the speed.
+
+use anyhow::{Result, ensure};
+use kvd_kit::cluster::memory_folder;
+
+use crate::support::{kvbench, report, rows, seconds, target, with_enough_samples};
+
+fn workloads_succeed(workloads: &[&str]) -> Result<()> {
+    let target = target()?;
+    let line = format!(
+        "run --workload={} --clients=2 --rounds=1 --no-floor --keys=1000",
+        workloads.join(",")
+    );
+    with_enough_samples(|times| {
+        for row in rows(&report(&line, &[target.clone(), seconds(0.3, times)])?, workloads.len()) {
+            ensure!(row["operations"].as_u64() > Some(0), "{row}");
+            ensure!(row["server_cpu_micros"].as_f64() > Some(0.0), "{row}");
+            assert_eq!(row["errors"], 0, "{row}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn every_workload_that_writes_succeeds() -> Result<()> {
+    workloads_succeed(&["put", "put-follower", "mixed", "txn", "grant", "keep-alive"])
+}
+
+#[test]
+fn every_workload_that_reads_succeeds() -> Result<()> {
+    workloads_succeed(&["get", "get-serializable", "range", "list", "count"])
+}
+
+#[test]
+fn a_store_comes_back_after_kill() -> Result<()> {
+    let row = &report("restart --keys=1000 --rounds=1", &[target()?])?["rows"][0];
+    assert!(row["follower_linearizable_seconds"].as_f64() > Some(0.0), "{row}");
+    assert!(row["failover_seconds"].as_f64() > Some(0.0), "{row}");
+    Ok(())
+}
+
+#[test]
+fn every_watcher_gets_every_event_on_streams_of_its_own_or_shared() -> Result<()> {
+    let target = target()?;
+    for more in ["--keys=5", "--streams=3 --connections=2"] {
+        let line = format!("fan-out --members=1 --watchers=12 --events=1200 --rounds=1 {more}");
+        with_enough_samples(|times| {
+            let row = &report(&line, &[target.clone(), seconds(0.5, times)])?["rows"][0];
+            let lag = &row["lag"]["from_sent"];
+            // Fifty puts are due in half a second. On a busy machine, some are sent too late, or some of the warm-up's
+            // are sent in the window.
+            let events = lag["count"].as_u64().unwrap_or_default();
+            ensure!((300..=1200 * u64::from(times)).contains(&events), "{row}");
+            assert!(events.is_multiple_of(12), "{row}");
+            let median = lag["p50_micros"].as_u64();
+            assert!(median > Some(0) && median <= lag["max_micros"].as_u64(), "{row}");
+            assert!(row["lag"]["from_answer"]["p50_micros"].as_u64() <= median, "{row}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_store_is_measured_with_and_without_idle_watches() -> Result<()> {
+    let target = target()?;
+    let line = "idle-watches --members=1 --rounds=1 --watches=150 --streams=1,150 --clients=2";
+    with_enough_samples(|times| {
+        for row in rows(&report(line, &[target.clone(), seconds(0.2, times)])?, 2) {
+            ensure!(row["ratio"].as_f64() > Some(0.0), "{row}");
+            ensure!(row["with_watches"]["latency"]["count"].as_u64() > Some(0), "{row}");
+            assert_eq!(row["with_watches"]["errors"], 0, "{row}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_watcher_that_did_not_read_still_gets_everything() -> Result<()> {
+    let target = target()?;
+    // More bytes than a connection's windows hold.
+    let line = "slow-watcher --members=1 --rounds=1 --watchers=3 --rate=400 --value-bytes=2000";
+    with_enough_samples(|times| {
+        let row = &report(line, &[target.clone(), seconds(0.5, times)])?["rows"][0];
+        for window in ["before", "with_slow", "after"] {
+            ensure!(row[window]["from_sent"]["count"].as_u64() >= Some(300), "{row}");
+        }
+        assert!(row["p99_ratio"].as_f64() > Some(0.0), "{row}");
+        Ok(())
+    })
+}
+
+fn leases_end(more: &str) -> Result<()> {
+    let target = target()?;
+    with_enough_samples(|times| {
+        // The shortest lease that etcd grants lives for two seconds.
+        let windows = format!("--ttl={} --quiet-seconds={}", 5 * times, 0.5 * f64::from(times));
+        let line = format!("lease-expiry --members=1 --rate=100 {windows} {more}");
+        let row = &report(&line, std::slice::from_ref(&target))?["rows"][0];
+        let puts = row["quiet"]["count"].as_u64().unwrap_or_default();
+        ensure!((25..=100 * u64::from(times)).contains(&puts), "{row}");
+        ensure!(row["expiry"]["count"].as_u64() > Some(0), "{row}");
+        assert!(row["all_gone_seconds"].as_f64() > Some(0.0), "{row}");
+        assert_eq!(row["errors"], 0, "{row}");
+        Ok(())
+    })
+}
+
+#[test]
+fn leases_end_with_their_keys() -> Result<()> {
+    leases_end("--leases=250")
+}
+
+#[test]
+fn leases_end_without_keys() -> Result<()> {
+    leases_end("--leases=250 --without-keys")
+}
+
+#[test]
+fn leases_that_are_granted_too_slowly_are_an_error() -> Result<()> {
+    let line = "lease-expiry --members=1 --leases=10 --ttl=40 --quiet-seconds=50";
+    let output = kvbench(memory_folder()?.path(), line, &[target()?])?;
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && message.contains("give --ttl"), "{message}");
+    Ok(())
+}
+
+#[test]
+fn the_memory_of_each_member_is_taken() -> Result<()> {
+    let row = &report("lease-memory --leases=400", &[target()?])?["rows"][0];
+    let members = row["resident_after_bytes"].as_array().expect("a list of members");
+    assert_eq!(members.len(), 3);
+    assert!(members.iter().all(|bytes| bytes.as_u64() > Some(1_000_000)), "{row}");
+    Ok(())
+}
