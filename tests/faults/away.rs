@@ -1,15 +1,15 @@
 //! A follower was away for longer than the log is kept: it catches up by a snapshot while the cluster serves, and
 //! receives only the changes.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context as _, ensure};
-use kvd_tests::cluster::process::{Cluster, Program};
+use anyhow::ensure;
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait::TIMEOUT;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::ledger::Ledger;
 use kvd_tests::fault::load::{Load, Shape};
+use kvd_tests::fault::metrics::{metric, sent_bytes};
 
 /// A log that keeps only a few entries.
 const FLAGS: [&str; 2] = ["--snapshot-count=100", "--snapshot-catchup-entries=10"];
@@ -31,7 +31,7 @@ fn a_follower_that_was_away_is_sent_what_changed() -> anyhow::Result<()> {
     let leader = &endpoints[caller.leader()?];
     let needed = metric(leader, "etcd_server_proposals_applied_total")?;
     ledger.merge(write(&endpoints, shape("b", VALUE_BYTES / 10), KEYS / 10)?);
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + TIMEOUT;
     for round in 0.. {
         if metric(leader, "kvd_purged_index")? > needed {
             break;
@@ -74,46 +74,4 @@ fn write(endpoints: &[String], shape: Shape, count: u64) -> anyhow::Result<Ledge
         load.wait_acknowledged(50)?;
     }
     load.stop()
-}
-
-/// Writes until a member with a short log has purged every entry that it has now. A checkpoint does not prove that: a
-/// leader purges nothing that it still tries to send, even to a dead member.
-pub(crate) fn forget_log(endpoint: &str) -> anyhow::Result<()> {
-    write_until(endpoint, "kvd_purged_index")?;
-    // A checkpoint waits until the log is durable, and with it the purge.
-    write_until(endpoint, "kvd_checkpoint_index")
-}
-
-/// Writes until a member's metric of an index has passed everything that was written before.
-pub(crate) fn write_until(endpoint: &str, index: &str) -> anyhow::Result<()> {
-    let caller = Caller::new(&[endpoint.to_owned()])?;
-    let deadline = Instant::now() + Duration::from_secs(60);
-    caller.put("later", "a little")?;
-    let applied = metric(endpoint, "etcd_server_proposals_applied_total")?.context("no answer")?;
-    while metric(endpoint, index)? < Some(applied) {
-        ensure!(Instant::now() < deadline, "{index} does not reach {applied}");
-        caller.put("later", "a little")?;
-    }
-    Ok(())
-}
-
-/// Bytes of snapshots sent by all members that answer.
-pub(crate) fn sent_bytes(cluster: &Cluster) -> anyhow::Result<u64> {
-    let mut sum = 0;
-    for endpoint in cluster.endpoints() {
-        sum += metric(&endpoint, "kvd_snapshot_sent_bytes_total")?.unwrap_or(0);
-    }
-    Ok(sum)
-}
-
-/// A value from a member's metrics; `None` if the member does not answer.
-pub(crate) fn metric(endpoint: &str, name: &str) -> anyhow::Result<Option<u64>> {
-    let address = endpoint.trim_start_matches("http://");
-    let Ok(mut stream) = TcpStream::connect(address) else { return Ok(None) };
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: m\r\nconnection: close\r\n\r\n")?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    let start = format!("{name} ");
-    let value = text.lines().find_map(|line| line.strip_prefix(&start));
-    Ok(Some(value.with_context(|| format!("no {name}"))?.trim().parse()?))
 }

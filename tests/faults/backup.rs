@@ -4,24 +4,21 @@ use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb::{MemberAddRequest, RangeRequest};
 use kvd_client::{Error, EtcdError};
-use kvd_tests::cluster::process::{Cluster, Place, Program};
+use kvd_kit::cluster::{Cluster, Place, Program};
+use kvd_kit::programs;
+use kvd_kit::wait::{self, TIMEOUT};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::refusal::{Refusal, picture};
-use kvd_tests::tools;
-
-use crate::members::steady;
-
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+use kvd_tests::fault::steady;
 
 /// Runs kvctl with these arguments.
 fn kvctl(words: &[&str]) -> anyhow::Result<Output> {
-    Ok(Command::new(tools::kvctl()?).args(words).stdin(Stdio::null()).output()?)
+    Ok(programs::command(programs::kvctl()?).args(words).stdin(Stdio::null()).output()?)
 }
 
 /// The same; it must succeed. Returns its output.
@@ -193,10 +190,10 @@ fn a_restore_that_was_killed_does_not_start() -> anyhow::Result<()> {
         "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
     ];
     for reached in ["restoring/member/FORMAT", "restoring/member/state-1/db"] {
-        let mut restoring = Killed(Command::new(tools::kvctl()?).args(words).spawn()?);
+        let mut restoring = Killed(programs::command(programs::kvctl()?).args(words).spawn()?);
         let begun = Instant::now();
         while !target.join(reached).exists() {
-            ensure!(begun.elapsed() < PATIENCE, "the restore never came to {reached}");
+            ensure!(begun.elapsed() < TIMEOUT, "the restore never came to {reached}");
             std::thread::yield_now();
         }
         restoring.0.kill()?;
@@ -240,10 +237,8 @@ fn a_member_sends_two_snapshots_at_a_time() -> anyhow::Result<()> {
     let endpoint = cluster.members()[at].client_url().to_owned();
     let caller = Caller::new(std::slice::from_ref(&endpoint))?;
     caller.run(|client| async move {
-        let begun = Instant::now();
-        while client.status(&endpoint).await?.db_size_in_use < 30_000_000 {
-            ensure!(begun.elapsed() < PATIENCE, "the learner never caught up");
-        }
+        let has_all = async || Ok(client.status(&endpoint).await?.db_size_in_use >= 30_000_000);
+        wait::until_async("the learner has caught up", has_all).await?;
         // They are not read to their end.
         let mut open = Vec::new();
         for _ in 0..2 {
@@ -255,13 +250,8 @@ fn a_member_sends_two_snapshots_at_a_time() -> anyhow::Result<()> {
         let refused = third.err().map(|error| error.to_string()).unwrap_or_default();
         ensure!(refused.contains("two snapshots are being taken"), "{refused:?}");
         drop(open);
-        let begun = Instant::now();
-        while client.snapshot(&endpoint).await.is_err() {
-            if begun.elapsed() > PATIENCE {
-                bail!("two clients went away and nobody noticed");
-            }
-        }
-        anyhow::Ok(())
+        let is_free = async || Ok(client.snapshot(&endpoint).await.is_ok());
+        wait::until_async("the member notices that two clients left", is_free).await
     })
 }
 
@@ -291,7 +281,7 @@ fn a_member_that_dies_ends_its_snapshot() -> anyhow::Result<()> {
     let endpoint = cluster.endpoints().remove(0);
     let words = ["--endpoints", &endpoint, "snapshot", "save", "-"];
     let mut saving =
-        Killed(Command::new(tools::kvctl()?).args(words).stdout(Stdio::piped()).spawn()?);
+        Killed(programs::command(programs::kvctl()?).args(words).stdout(Stdio::piped()).spawn()?);
     let mut stdout = saving.0.stdout.take().context("its stdout")?;
     // Most of the snapshot is still at the member, because the test reads on only after its death.
     let mut bytes = vec![0; 1_000];
@@ -358,7 +348,7 @@ fn a_restore_that_fails_leaves_what_it_found() -> anyhow::Result<()> {
     fs::create_dir(&wal_dir)?;
     let output = Command::new("sh")
         .args(["-c", "trap '' XFSZ; ulimit -f 48; exec \"$0\" \"$@\""])
-        .arg(tools::kvctl()?)
+        .arg(programs::kvctl()?)
         .args(["snapshot", "restore", path(&file)])
         .arg(format!("--data-dir={}", data_dir.display()))
         .arg(format!("--wal-dir={}", wal_dir.display()))

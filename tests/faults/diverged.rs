@@ -3,9 +3,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use kvd_client::proto::etcdserverpb::alarm_request::AlarmAction;
 use kvd_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -13,21 +13,21 @@ use kvd_client::proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, PutRe
 use kvd_core::codec::encode_proposal;
 use kvd_core::command::{Command, Entry, Proposal, Put};
 use kvd_core::ids::{LeaseId, LogId};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait::{self, TIMEOUT};
 use kvd_member::stores::Stores as _;
 use kvd_member::stores::sled::SledStores;
 use kvd_storage::datadir::DataDir;
 use kvd_storage::fs::RealDisk;
-use kvd_tests::cluster::process::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::metric;
+use kvd_tests::fault::steady;
 use kvd_tests::http;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
-
-use crate::away::metric;
-use crate::members::steady;
 
 /// Logged by the member itself.
 const FOUND: &str = "the state of this member differs from the majority's";
@@ -38,9 +38,6 @@ const NAMED: &str = "the state of another member differs from the majority's";
 /// Members compare their states of every 1,024th entry, so these writes include such an entry.
 const WRITES_COMPARED: usize = 1_100;
 
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
-
 /// Attempts to write, after which a test fails.
 const WRITES_MAX: usize = 4 * 1024;
 
@@ -49,10 +46,9 @@ fn forged(count: usize) -> anyhow::Result<(Cluster, usize)> {
     let mut cluster = Cluster::start(&Program::kvd()?, count, &steady())?;
     let caller = Caller::new(&cluster.endpoints())?;
     // The leader writes the cluster version in the background; that entry must not take the forged put's index.
-    let deadline = Instant::now() + PATIENCE;
-    while http::ask(&cluster.endpoints()[0], "GET", "/version", "")?.body.contains("not_decided") {
-        ensure!(Instant::now() < deadline, "the cluster has no version");
-    }
+    wait::until("the cluster has a version", || {
+        Ok(!http::ask(&cluster.endpoints()[0], "GET", "/version", "")?.body.contains("not_decided"))
+    })?;
     caller.put("k", "before")?;
     let leader = caller.leader()?;
     let victim = (leader + 1) % count;
@@ -182,20 +178,18 @@ fn a_wrong_state_is_found_and_replaced_without_help() -> anyhow::Result<()> {
     ensure!(cluster.members()[victim].pid() == pid, "somebody else started it again");
 
     let alone = Caller::new(&endpoints[victim..=victim])?;
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while alone.raw_get(&endpoints[victim], "k", false).is_err() {
-        ensure!(Instant::now() < deadline, "{}", cluster.members()[victim].tail());
-    }
+    wait::until("the member serves again", || {
+        Ok(alone.raw_get(&endpoints[victim], "k", false).is_ok())
+    })
+    .with_context(|| cluster.members()[victim].tail())?;
     let reply = alone.raw_get(&endpoints[victim], "k", true)?;
     ensure!(reply.kvs[0].value == "right", "the wrong value is still there: {reply:?}");
     // Beyond the next comparison of states.
     write_until(&caller, |written| written > WRITES_COMPARED)?;
     Caller::new(&endpoints)?.ensure_same_hashes()?;
-    let deadline = Instant::now() + Duration::from_secs(30);
     for endpoint in &endpoints {
-        while differs(&caller, endpoint, &endpoints[victim])? != Some(0) {
-            ensure!(Instant::now() < deadline, "not trusted again by {endpoint}");
-        }
+        let trusts = || Ok(differs(&caller, endpoint, &endpoints[victim])? == Some(0));
+        wait::until(&format!("{endpoint} trusts the member again"), trusts)?;
     }
     Ok(())
 }
@@ -208,7 +202,7 @@ fn one_against_one_stops_writes_until_somebody_decides() -> anyhow::Result<()> {
     let caller = Caller::new(&cluster.endpoints())?;
     let right = cluster.endpoints()[1 - victim].clone();
     let mut refused = None;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for number in (0_u64..).take_while(|_| Instant::now() < deadline) {
         let put = caller.raw_put(&right, &format!("other/{}", number % 100), b"v".to_vec());
         // On a busy machine, the cluster may lose its leader for a moment.

@@ -1,31 +1,25 @@
 //! Scenarios that a simpler design would fail, as real runs.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use kvd_client::prefix_end;
 use kvd_client::proto::etcdserverpb::kv_client::KvClient;
-use kvd_client::proto::etcdserverpb::request_op::Request;
 use kvd_client::proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait;
+use kvd_tests::fault::bulk::{delete_all, fill};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::metric;
+use kvd_tests::fault::short_log;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::away::{forget_log, metric, sent_bytes};
 use crate::start::damage_states;
 
-/// Time limit for what usually takes a moment.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// A log that keeps only a few entries.
-const FORGETFUL: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
-/// etcd's default election timeout.
-const ELECTION: Duration = Duration::from_secs(1);
-/// Default limit of puts in a transaction.
-const PUTS_PER_TXN: usize = 128;
 /// Ten times as long as an idle log waits before it records the committed position.
 const IDLE_FOR_SURE: Duration = Duration::from_secs(1);
 
@@ -33,7 +27,7 @@ const IDLE_FOR_SURE: Duration = Duration::from_secs(1);
 /// take part, so there is no leader; the third member must send its state without one.
 #[test]
 fn two_broken_states_of_three_heal_without_a_leader() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &FORGETFUL.map(str::to_owned))?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &short_log())?;
     let caller = Caller::new(&cluster.endpoints())?;
     for number in 0..50 {
         caller.put(&format!("k{number}"), vec![b'v'; 5_000])?;
@@ -78,10 +72,8 @@ fn a_member_without_its_disk_makes_no_majority() -> anyhow::Result<()> {
     cluster.members()[1].wait_log("requesting pre-vote")?;
     cluster.member(2).spawn()?;
     let other = Caller::new(&endpoints[2..])?;
-    let deadline = Instant::now() + PATIENCE;
-    while other.status(&endpoints[2]).is_err() {
-        ensure!(Instant::now() < deadline, "m2: {}", cluster.members()[2].tail());
-    }
+    wait::ok("m2 answers", || other.status(&endpoints[2]))
+        .with_context(|| cluster.members()[2].tail())?;
     // Seven seconds each, long enough for an election.
     for member in [1, 2] {
         let reply = other.raw_put(&endpoints[member], "k", b"two of three".to_vec());
@@ -96,42 +88,6 @@ fn a_member_without_its_disk_makes_no_majority() -> anyhow::Result<()> {
     let reply = healthy.raw_put(&endpoints[1], "k", b"m1".to_vec());
     ensure!(reply.is_err(), "m1 took part again: {reply:?}");
     Ok(())
-}
-
-/// One entry takes longer to apply than an election timeout. Heartbeats continue meanwhile, on the leader and its
-/// followers: the cluster has a leader all the time, and the term stays the same.
-#[test]
-fn an_entry_that_applies_for_longer_than_an_election_deposes_nobody() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
-    let endpoints = cluster.endpoints();
-    let caller = Caller::new(&endpoints)?;
-    let before = caller.status(&endpoints[caller.leader()?])?.raft_term;
-    let mut keys = 50_000;
-    loop {
-        fill(&caller, "many/", keys, 1)?;
-        let (begun, mut looks) = (Instant::now(), 0);
-        let deleting = {
-            let endpoints = endpoints.clone();
-            std::thread::spawn(move || delete_all(&Caller::new(&endpoints)?, "many/"))
-        };
-        while !deleting.is_finished() {
-            for endpoint in &endpoints {
-                let status = caller.status(endpoint)?;
-                let after = begun.elapsed();
-                ensure!(status.leader != 0, "{endpoint} knows no leader after {after:?}");
-                ensure!(status.raft_term == before, "{endpoint} is in another term: {after:?}");
-                looks += 1;
-            }
-        }
-        deleting.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
-        let took = begun.elapsed();
-        eprintln!("{keys} keys deleted by one entry in {took:?}, {looks} looks");
-        if took > 2 * ELECTION {
-            break;
-        }
-        keys *= 2;
-    }
-    caller.ensure_same_hashes()
 }
 
 /// Clients continue to write while one entry is applied. The number of entries that wait to be applied is limited:
@@ -233,73 +189,6 @@ async fn put_at_once(endpoint: String, keys: usize, at_once: usize) -> anyhow::R
     Ok(ended)
 }
 
-/// Deletes all keys with a prefix in one request.
-fn delete_all(caller: &Caller, prefix: &'static str) -> anyhow::Result<()> {
-    let range_end = prefix_end(prefix.as_bytes());
-    let count = RangeRequest {
-        key: prefix.into(),
-        range_end: range_end.clone(),
-        count_only: true,
-        ..Default::default()
-    };
-    let request = DeleteRangeRequest { key: prefix.into(), range_end, ..Default::default() };
-    // On a busy machine the entry may take longer than a request may, so the keys say whether it was applied.
-    let answer = caller.run(|client| async move { client.delete_range(request).await });
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let count = count.clone();
-        match caller.run(|client| async move { client.range(count).await }) {
-            Ok(left) => {
-                ensure!(left.count == 0, "{} keys are left after {answer:?}", left.count);
-                return Ok(());
-            }
-            Err(error) => ensure!(Instant::now() < deadline, "{error} after {answer:?}"),
-        }
-    }
-}
-
-/// A member receives the whole state and builds it. Meanwhile it answers heartbeats. The third member is gone, so the
-/// leader needs its answers for a majority, and for reads.
-#[test]
-fn a_member_that_takes_a_snapshot_keeps_up_the_majority() -> anyhow::Result<()> {
-    const VALUE_BYTES: usize = 2_000;
-    const KEYS: usize = 12_000;
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &FORGETFUL.map(str::to_owned))?;
-    let endpoints = cluster.endpoints();
-    let caller = Caller::new(&endpoints)?;
-    let leader = caller.leader()?;
-    let (away, gone) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.member(away).kill()?;
-    let revision = fill(&caller, "k", KEYS, VALUE_BYTES)?;
-    // It needs the whole state, because the member is behind the compacted revision.
-    let request = CompactionRequest { revision, physical: true };
-    caller.run(|client| async move { client.compact(request).await })?;
-    forget_log(&endpoints[leader])?;
-    let before = sent_bytes(&cluster)?;
-    cluster.member(gone).kill()?;
-    cluster.member(away).spawn()?;
-    let deadline = Instant::now() + PATIENCE;
-    while caller.raw_get(&endpoints[leader], "k", false).is_err() {
-        ensure!(Instant::now() < deadline, "no majority: {}", cluster.members()[away].tail());
-    }
-    let (mut reads, mut longest) = (0, Duration::ZERO);
-    let caught_up = |caller: &Caller| {
-        let reply = caller.raw_get(&endpoints[away], "k", true);
-        reply.is_ok_and(|reply| reply.header.is_some_and(|header| header.revision >= revision))
-    };
-    while !caught_up(&caller) {
-        let begun = Instant::now();
-        caller.raw_get(&endpoints[leader], "k", false)?;
-        (reads, longest) = (reads + 1, longest.max(begun.elapsed()));
-        ensure!(Instant::now() < deadline, "no snapshot: {}", cluster.members()[away].tail());
-    }
-    let sent = sent_bytes(&cluster)? - before;
-    eprintln!("{sent} bytes sent, {reads} reads meanwhile, the longest took {longest:?}");
-    ensure!(sent > (KEYS * VALUE_BYTES) as u64, "only {sent} bytes were sent");
-    ensure!(longest < 3 * ELECTION, "a read waited for {longest:?}");
-    Ok(())
-}
-
 /// A client requests a large range and stops reading. The member keeps no history for it: if the rest is compacted
 /// meanwhile, the stream ends with that error.
 #[test]
@@ -352,46 +241,14 @@ fn a_member_alone_remembers_what_it_answered() -> anyhow::Result<()> {
     let caller = Caller::new(&endpoints)?;
     let revision = fill(&caller, "k", 20_000, 10)?;
     caller.raw_get(&endpoints[0], "k", false)?;
-    let answered = Instant::now();
     cluster.member(1).kill()?;
     cluster.member(2).kill()?;
-    while caller.status(&endpoints[0])?.leader != 0 || answered.elapsed() < IDLE_FOR_SURE {
-        ensure!(answered.elapsed() < PATIENCE, "a member alone still names a leader");
-    }
+    wait::until("m0 names no leader", || Ok(caller.status(&endpoints[0])?.leader == 0))?;
+    wait::let_pass(IDLE_FOR_SURE);
     cluster.member(0).kill()?;
     cluster.member(0).spawn()?;
-    let deadline = Instant::now() + PATIENCE;
-    let first = loop {
-        match caller.raw_get(&endpoints[0], "k", true) {
-            Ok(reply) => break reply,
-            Err(status) => ensure!(Instant::now() < deadline, "no answer: {status:?}"),
-        }
-    };
+    let first = wait::ok("m0 answers", || Ok(caller.raw_get(&endpoints[0], "k", true)?))?;
     let at = first.header.unwrap_or_default().revision;
     ensure!(at == revision, "answered at {revision} before its restart, at {at} after it");
     Ok(())
-}
-
-/// Puts this many keys with a prefix, many per transaction; returns the revision.
-fn fill(caller: &Caller, prefix: &str, keys: usize, value_bytes: usize) -> anyhow::Result<i64> {
-    let per_txn = PUTS_PER_TXN.min(1_000_000 / value_bytes);
-    let mut revision = 0;
-    for first in (0..keys).step_by(per_txn) {
-        let put = |number: usize| PutRequest {
-            key: format!("{prefix}{number:07}").into(),
-            value: vec![b'v'; value_bytes].into(),
-            ..Default::default()
-        };
-        let success = (first..keys.min(first + per_txn))
-            .map(|number| RequestOp { request: Some(Request::RequestPut(put(number))) })
-            .collect();
-        let request = TxnRequest { success, ..Default::default() };
-        let again = request.clone();
-        // The member may just have been killed; repeating the same puts does no harm.
-        let reply = caller
-            .run(|client| async move { client.txn(request).await })
-            .or_else(|_unknown| caller.run(|client| async move { client.txn(again).await }))?;
-        revision = reply.header.context("an answer has a header")?.revision;
-    }
-    Ok(revision)
 }

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kvd_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -12,18 +11,15 @@ use kvd_client::proto::etcdserverpb::{
     Compare, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use kvd_client::{Client, Options, Update, prefix_end};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::settings::runs;
+use kvd_kit::wait::{self, TIMEOUT};
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::number;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
 /// Counters, one per client.
 const COUNTERS: u64 = 10;
-/// Time limit for a client's request; long, so that outcomes are unknown only if they cannot be known.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Pause between two checks of the clients' progress.
-const LOOK: Duration = Duration::from_millis(5);
 
 /// The results of all clients.
 #[derive(Debug, Default)]
@@ -52,7 +48,7 @@ fn increments_without_count_if_they_were_acknowledged() -> Result<()> {
 
 /// Kills a leader ten times while clients count; returns the clients' results and the sum of the counters.
 fn run(with_ids: bool) -> Result<((u64, u64), u64)> {
-    let (kills, wanted) = (10, number("KVD_INCREMENTS", 5_000));
+    let (kills, wanted) = (10, 5_000 * runs(1));
     let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
@@ -78,15 +74,13 @@ fn run(with_ids: bool) -> Result<((u64, u64), u64)> {
 }
 
 fn until_counted<T>(tally: &Tally, count: u64, clients: &std::thread::JoinHandle<T>) -> Result<()> {
-    let begin = Instant::now();
-    while tally.acknowledged.load(Ordering::Relaxed) < count {
-        if clients.is_finished() {
-            bail!("the clients ended early: {tally:?}");
-        }
-        ensure!(begin.elapsed() < PATIENCE, "no {count} increments: {tally:?}");
-        std::thread::park_timeout(LOOK);
-    }
-    Ok(())
+    wait::until(&format!("{count} increments are acknowledged"), || {
+        // Read first, because the clients also end after their last increment.
+        let have_ended = clients.is_finished();
+        let is_reached = tally.acknowledged.load(Ordering::Relaxed) >= count;
+        ensure!(is_reached || !have_ended, "the clients ended early: {tally:?}");
+        Ok(is_reached)
+    })
 }
 
 /// Runs all clients and a watch until enough increments are acknowledged; returns the sum of the counters.
@@ -96,7 +90,7 @@ async fn count(
     wanted: u64,
     tally: Arc<Tally>,
 ) -> Result<u64> {
-    let options = Options::new(endpoints).request_timeout(PATIENCE);
+    let options = Options::new(endpoints).request_timeout(TIMEOUT);
     let watching = Client::lazy(options.clone())?;
     let mut watch = watching.watch(prefix("counter/")).await?;
     let first = watch.created_at() + 1;
@@ -121,7 +115,7 @@ async fn count(
     // Only counters are written, so every revision since the watch began has one event.
     let mut next = first;
     while next <= last {
-        let update = tokio::time::timeout(PATIENCE, watch.next()).await?;
+        let update = tokio::time::timeout(TIMEOUT, watch.next()).await?;
         match update.context("the watch goes on")?? {
             Update::Events { events, .. } => {
                 for event in events {

@@ -3,20 +3,18 @@
 use std::env;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kvd_client::proto::members::Part;
-use kvd_tests::cluster::process::{Cluster, Place, Program};
+use kvd_kit::cluster::{Cluster, Place, Program};
+use kvd_kit::programs;
+use kvd_kit::wait::TIMEOUT;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
-use kvd_tests::tools;
 use rustix::process::{Pid, Signal, kill_process};
-
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// kvctl, running.
 pub(crate) struct Kvctl {
@@ -28,10 +26,10 @@ pub(crate) struct Kvctl {
 impl Kvctl {
     pub(crate) fn start(arguments: &[&str]) -> Result<Self> {
         // It starts the kvd in its own folder, or else the first in PATH.
-        let kvd = tools::kvd()?;
+        let kvd = programs::kvd()?;
         let path = env::var_os("PATH").unwrap_or_default();
         let paths = kvd.parent().map(Path::to_owned).into_iter().chain(env::split_paths(&path));
-        let mut command = Command::new(tools::kvctl()?);
+        let mut command = programs::command(programs::kvctl()?);
         command.args(arguments).env("PATH", env::join_paths(paths)?);
         let command = command.stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn()?;
@@ -45,7 +43,7 @@ impl Kvctl {
 
     /// Waits until it prints a line with this text.
     pub(crate) fn says(&mut self, what: &str) -> Result<String> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             let left = end.saturating_duration_since(Instant::now());
             let Ok(line) = self.lines.recv_timeout(left) else {
@@ -133,7 +131,7 @@ fn a_dead_member_is_replaced_by_one_command() -> Result<()> {
         let mut next = Kvctl::start(&arguments)?;
         match next.says("new took the place of") {
             Ok(_line) => break next,
-            Err(error) => ensure!(begun.elapsed() < PATIENCE, "{error}"),
+            Err(error) => ensure!(begun.elapsed() < TIMEOUT, "{error}"),
         }
     };
     let left: Vec<String> = living.iter().map(|at| format!("m{at}")).collect();
@@ -169,7 +167,8 @@ fn a_host_joins_by_one_command_and_only_the_right_cluster() -> Result<()> {
     let theirs = cluster.endpoints()[0].replace("http://", "");
     let elsewhere = other.endpoints()[0].replace("http://", "");
     let forged = token.replace(&theirs, &elsewhere);
-    let refused = Command::new(tools::kvctl()?).args(host(&flags, &["join"], &forged)).output()?;
+    let refused =
+        programs::command(programs::kvctl()?).args(host(&flags, &["join"], &forged)).output()?;
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(refused.status.code() == Some(128) && stderr.contains("member token"), "{stderr}");
     joining.terminate()

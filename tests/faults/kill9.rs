@@ -1,10 +1,10 @@
 //! SIGKILL during writes: no acknowledged write is lost, whichever member dies, and however often.
 
 use anyhow::Context as _;
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::settings::{runs, seed};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
-use kvd_tests::fault::{number, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -14,13 +14,13 @@ const FLAGS: [&str; 2] = ["--snapshot-count=300", "--snapshot-catchup-entries=50
 /// Kills the leader and another member in turn, and every fifth time all members at once.
 #[test]
 fn nothing_acknowledged_is_lost_to_kill_9() -> anyhow::Result<()> {
-    let mut random = StdRng::seed_from_u64(seed("nothing_acknowledged_is_lost_to_kill_9"));
+    let mut random = StdRng::seed_from_u64(seed());
     let mut cluster = Cluster::start(&Program::kvd()?, 3, &FLAGS.map(str::to_owned))?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     let shape = Shape { prefix: "w".to_owned(), writers: 8, value_bytes: 200 };
     let load = Load::start(&endpoints, shape)?;
-    for round in 0..number("KVD_ROUNDS", 10) {
+    for round in 0..runs(10) {
         load.wait_acknowledged(random.random_range(20..200))?;
         if round % 5 == 4 {
             for at in 0..3 {

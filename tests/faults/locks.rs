@@ -1,16 +1,13 @@
 //! Locks and elections while members die.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use kvd_client::proto::v3lockpb::lock_client::LockClient;
 use kvd_client::proto::v3lockpb::{LockRequest, UnlockRequest};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait::{self, TIMEOUT};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::many_threads;
 use tonic::transport::Channel;
-
-/// Time limit for what usually takes a moment.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Time to live in seconds, longer than the test.
 const TTL_SECONDS: i64 = 600;
@@ -19,7 +16,7 @@ const TTL_SECONDS: i64 = 600;
 /// the lock was taken. It gets the lock when it is free, and not before.
 #[test]
 fn who_waits_keeps_its_place_when_the_leader_dies() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &many_threads())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     let leader = caller.leader()?;
@@ -35,10 +32,7 @@ fn who_waits_keeps_its_place_when_the_leader_dies() -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(lock(at_other, 2))
     });
-    let begun = std::time::Instant::now();
-    while caller.get("l/2")?.is_none() {
-        ensure!(begun.elapsed() < PATIENCE, "nobody stands in line");
-    }
+    wait::until("a client waits for the lock", || Ok(caller.get("l/2")?.is_some()))?;
     cluster.member(leader).kill()?;
     let rest = Caller::new(&[endpoints[waits_at].clone(), endpoints[(leader + 2) % 3].clone()])?;
     rest.put("after", "the leader")?;
@@ -78,6 +72,6 @@ fn who_asks_while_the_leader_dies_gets_the_lock() -> anyhow::Result<()> {
 async fn lock(endpoint: String, lease: i64) -> anyhow::Result<String> {
     let mut client = LockClient::new(Channel::from_shared(endpoint)?.connect().await?);
     let request = LockRequest { name: "l".into(), lease };
-    let held = tokio::time::timeout(PATIENCE, client.lock(request)).await??;
+    let held = tokio::time::timeout(TIMEOUT, client.lock(request)).await??;
     Ok(String::from_utf8(held.into_inner().key.to_vec())?)
 }

@@ -1,24 +1,20 @@
 //! Clusters that lost their majority for good, and members that must find out who the other members are now.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use kvd_client::{Error, EtcdError};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::forget_log;
 use kvd_tests::fault::refusal::Refusal;
 
-use crate::away::forget_log;
 use crate::start::damage_states;
 
 const FORCE: &str = "--force-new-cluster";
 
 /// Flags with which members purge their logs soon.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
-
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Three members with some data, of which only the first survives. Returns its caller and the last acknowledged
 /// revision.
@@ -136,15 +132,14 @@ fn a_broken_state_is_fetched_from_who_came_later() -> anyhow::Result<()> {
     cluster.members()[at].wait_log("ready to serve")?;
     let second = caller.status(cluster.members()[1].client_url())?.header.context("a header")?;
     let gone = || MemberRemoveRequest { id: second.member_id };
-    let begun = Instant::now();
     // Refused until the new member votes.
-    loop {
+    wait::ok("m1 is removed", || {
         match caller.run(|client| async move { client.member_remove(gone()).await }) {
             // An earlier attempt of unknown outcome may have removed the member.
-            Ok(_) | Err(Error::Etcd(EtcdError::MemberNotFound)) => break,
-            Err(error) => ensure!(begun.elapsed() < PATIENCE, "m1 cannot leave: {error}"),
+            Ok(_) | Err(Error::Etcd(EtcdError::MemberNotFound)) => Ok(()),
+            Err(error) => Err(error.into()),
         }
-    }
+    })?;
     cluster.member(1).wait_end()?;
     caller.put("after", "the change")?;
     cluster.member(0).kill()?;

@@ -1,30 +1,17 @@
 //! The membership changes while clients write and members die: no data is lost, and each change happens completely or
 //! not at all.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context as _, bail, ensure};
 use kvd_client::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use kvd_client::{Error, EtcdError};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::fault::refusal::Refusal;
-
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Flags with which a leader keeps its leadership while syncs stall for 3 s. They raise the shortest lease to 8 s.
-pub(crate) fn steady() -> Vec<String> {
-    vec!["--election-timeout=5000".to_owned()]
-}
-
-/// Flags with which members serve clients as on a large machine.
-pub(crate) fn many_threads() -> Vec<String> {
-    vec!["--client-threads=3".to_owned()]
-}
+use kvd_tests::fault::steady;
 
 fn shape(prefix: &str) -> Shape {
     Shape { prefix: prefix.to_owned(), writers: 4, value_bytes: 200 }
@@ -63,21 +50,11 @@ fn grow(caller: &Caller, cluster: &mut Cluster, others: &[usize]) -> anyhow::Res
 /// Waits until the leader logged that a member votes.
 fn votes(cluster: &Cluster, member: u64) -> anyhow::Result<()> {
     let text = format!("\"member\":\"{member:x}\"");
-    until("it votes", || {
+    wait::until("it votes", || {
         let logged = cluster.members().iter().flat_map(|member| member.log());
         let mut logged = logged.filter(|line| line.contains("has caught up and votes"));
         Ok(logged.any(|line| line.contains(&text)))
     })
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds()? {
-        if Instant::now() >= deadline {
-            bail!("not in time: {what}");
-        }
-    }
-    Ok(())
 }
 
 fn endpoints(cluster: &Cluster, of: &[usize]) -> Vec<String> {
@@ -174,7 +151,7 @@ fn interrupted<T: std::fmt::Debug + Send + 'static>(
 
 /// Removes a member if it exists.
 fn ensure_removed(caller: &Caller, member: u64) -> anyhow::Result<()> {
-    until("it is removed", || match remove(caller, member) {
+    wait::until("it is removed", || match remove(caller, member) {
         Ok(()) | Err(Error::Etcd(EtcdError::MemberNotFound)) => Ok(true),
         Err(_) => Ok(false),
     })
@@ -236,7 +213,7 @@ fn a_promotion_is_made_or_not() -> anyhow::Result<()> {
     let id = add(&caller, &place.peer_url(), true)?.id;
     let at = cluster.join(&place, &[0, 1, 2], &[])?;
     let learner = endpoints(&cluster, &[at]);
-    until("it has caught up", || {
+    wait::until("it has caught up", || {
         let read = caller.raw_get(&learner[0], "a", true);
         Ok(read.is_ok_and(|reply| reply.header.is_some_and(|header| header.revision > 100)))
     })?;
@@ -248,7 +225,7 @@ fn a_promotion_is_made_or_not() -> anyhow::Result<()> {
     let listed = agreed(&cluster, &[0, 1, 2])?;
     let found = listed.iter().find(|member| member.id == id).context("it was not removed")?;
     ensure!(!found.is_learner || promoted.is_err(), "acknowledged and lost: {found:?}");
-    until("it is promoted", || match promote(&caller) {
+    wait::until("it is promoted", || match promote(&caller) {
         Ok(_) | Err(Error::Etcd(EtcdError::MemberNotLearner)) => Ok(true),
         Err(_) => Ok(false),
     })?;
@@ -274,7 +251,7 @@ fn a_learner_serves_little_and_is_promoted() -> anyhow::Result<()> {
     cluster.member(at).restart()?;
     let alone = endpoints(&cluster, &[at]);
     let learner = Caller::new(&alone)?;
-    until("it has something", || {
+    wait::until("it has something", || {
         let read = learner.raw_get(&alone[0], "a", true);
         Ok(read.is_ok_and(|reply| reply.header.is_some_and(|header| header.revision > 500)))
     })?;
@@ -288,14 +265,14 @@ fn a_learner_serves_little_and_is_promoted() -> anyhow::Result<()> {
     }
     ensure!(learner.status(&alone[0])?.is_learner);
     let promote = MemberPromoteRequest { id: member };
-    until("it is promoted", || {
+    wait::until("it is promoted", || {
         match caller.run(|client| async move { client.member_promote(promote).await }) {
             Ok(_) => Ok(true),
             Err(Error::Etcd(EtcdError::LearnerNotReady)) => Ok(false),
             Err(error) => Err(error.into()),
         }
     })?;
-    until("it serves", || Ok(learner.raw_get(&alone[0], "a", false).is_ok()))?;
+    wait::until("it serves", || Ok(learner.raw_get(&alone[0], "a", false).is_ok()))?;
     let ledger = load.stop()?;
     let both = Caller::new(&cluster.endpoints())?;
     both.ensure_same_hashes()?;
@@ -397,7 +374,7 @@ fn a_member_that_is_removed_before_its_first_entry_ends() -> anyhow::Result<()> 
     let added = add(&caller, &place.peer_url(), true)?;
     let unreachable = [format!("--listen-peer-urls={}", elsewhere.peer_url())];
     let at = cluster.join(&place, &[0], &unreachable)?;
-    until("it misses its leader", || {
+    wait::until("it misses its leader", || {
         Ok(cluster.members()[at].log().iter().any(|line| line.contains("reaches no majority")))
     })?;
     remove(&caller, added.id)?;

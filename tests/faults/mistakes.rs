@@ -5,7 +5,7 @@ use std::fs;
 
 use anyhow::ensure;
 use kvd_client::proto::etcdserverpb::MemberAddRequest;
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::refusal::Refusal;
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, spawn};
 
 use anyhow::{Context as _, bail, ensure};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 
 const FORCE: &str = "--force-new-cluster";

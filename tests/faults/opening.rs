@@ -5,17 +5,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::forget_log;
 
-use crate::away::forget_log;
 use crate::start::{one, start_again};
-
-/// Time limit for what usually takes a moment.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A killed cluster of one member with some data, and its data directory.
 fn killed() -> anyhow::Result<(Cluster, PathBuf)> {
@@ -77,11 +74,9 @@ fn a_start_that_is_called_off_is_no_attempt() -> anyhow::Result<()> {
     // Opening a pipe without a writer blocks forever.
     ensure!(Command::new("mkfifo").arg(&committed).status()?.success(), "no pipe");
     cluster.member(0).spawn()?;
-    let deadline = Instant::now() + PATIENCE;
-    while !state.join("OPENING").exists() {
-        ensure!(Instant::now() < deadline, "not opened: {}", cluster.members()[0].tail());
-        std::thread::yield_now();
-    }
+    let is_opening = || Ok(state.join("OPENING").exists());
+    wait::until("the member opens its state", is_opening)
+        .with_context(|| cluster.members()[0].tail())?;
     let ended = cluster.member(0).terminate()?;
     ensure!(ended.success(), "{ended}");
     ensure!(!state.join("OPENING").exists(), "it counts");

@@ -1,18 +1,14 @@
 //! The quota: when it is reached, writes are refused; after a cleanup they work again, without an operator.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb::CompactionRequest;
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use tonic::Code;
 
 /// Quota in bytes, for a few dozen values.
 const QUOTA: &str = "--quota-backend-bytes=1000000";
-
-/// Time until an alarm is cleared.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Writes until the quota is reached, then deletes everything and compacts.
 fn fill_and_empty(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
@@ -52,10 +48,9 @@ fn as_etcd_does_it_the_alarm_stays_until_it_is_disarmed() -> anyhow::Result<()> 
     let (endpoints, caller) = (cluster.endpoints(), Caller::new(&cluster.endpoints())?);
     fill_and_empty(&cluster, &caller)?;
     // Otherwise the freed space would show by now: the size is measured when it is read.
-    let begin = Instant::now();
-    while caller.status(&endpoints[0])?.db_size_in_use > 100_000 {
-        ensure!(begin.elapsed() < PATIENCE, "compaction freed nothing");
-    }
+    wait::until("compaction has freed space", || {
+        Ok(caller.status(&endpoints[0])?.db_size_in_use <= 100_000)
+    })?;
     let refused = caller.raw_put(&endpoints[0], "after", b"all".to_vec()).err();
     ensure!(refused.is_some_and(|refused| refused.code() == Code::ResourceExhausted), "no alarm");
     Ok(())

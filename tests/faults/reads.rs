@@ -1,17 +1,17 @@
 //! Linearizable reads through a follower.
 
 use anyhow::{Context as _, ensure};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
-
-use crate::away::metric;
+use kvd_tests::fault::many_threads;
+use kvd_tests::fault::metrics::metric;
 
 const READS: u64 = 1_000;
 
 /// With three members, the follower and the leader are a majority, so the read need not wait for the third.
 #[test]
 fn a_follower_and_the_leader_are_enough_for_a_read() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
+    let cluster = Cluster::start(&Program::kvd()?, 3, &many_threads())?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     caller.put("a", "b")?;

@@ -2,20 +2,20 @@
 //! incomplete.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb::request_op::Request;
 use kvd_client::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
 };
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::settings::{runs, seed};
+use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
-use kvd_tests::fault::{number, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -80,7 +80,7 @@ fn wait_for_another(
     let begin = Instant::now();
     while states(data_dir)? == *before && !over() {
         ensure!(begin.elapsed() < PATIENCE, "no other state is written");
-        thread::yield_now();
+        wait::let_pass(Duration::from_millis(1));
     }
     Ok(())
 }
@@ -96,13 +96,13 @@ fn defragment(endpoint: &str, limit: Duration) -> anyhow::Result<()> {
 /// Half of the kills happen while the new state is written, half at a random time.
 #[test]
 fn kill_9_while_room_is_given_back_loses_nothing() -> anyhow::Result<()> {
-    let mut random = StdRng::seed_from_u64(seed("kill_9_while_room_is_given_back_loses_nothing"));
+    let mut random = StdRng::seed_from_u64(seed());
     let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
     let (endpoints, data_dir) = (cluster.endpoints(), cluster.members()[0].data_dir().to_owned());
     let caller = Caller::new(&endpoints)?;
     let shape = Shape { prefix: "w".to_owned(), writers: 4, value_bytes: 300 };
     let load = Load::start(&endpoints, shape)?;
-    let rounds = number("KVD_ROUNDS", 6);
+    let rounds = runs(6);
     for round in 0..rounds {
         leave_gaps(&caller, round, 5_000, SMALL)?;
         let before = states(&data_dir)?;

@@ -3,13 +3,12 @@
 use std::future::Future;
 
 use anyhow::{Context as _, ensure};
+use kvd_kit::cluster::{Cluster, Program};
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::lease_client::LeaseClient;
 use kvd_proto::session::OpenRequest;
 use kvd_proto::session::sessions_client::SessionsClient;
-use kvd_tests::cluster::process::{Cluster, Program};
-use kvd_tests::tools;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -248,27 +247,6 @@ fn an_id_that_cannot_be_judged_is_refused() -> anyhow::Result<()> {
         session.kv(0).txn(with_id("nonsense", reads)).await?;
         let range = pb::RangeRequest { key: "before".into(), ..Default::default() };
         session.kv(0).range(with_id("nonsense", range)).await?;
-        Ok(())
-    })
-}
-
-/// A client recognises by this error that a server has no request ids.
-#[test]
-fn etcd_has_no_sessions() -> anyhow::Result<()> {
-    let program = match Program::etcd() {
-        Ok(program) => program,
-        Err(error) => {
-            tools::skip("etcd_has_no_sessions", &format!("{error:#}"));
-            return Ok(());
-        }
-    };
-    let cluster = Cluster::start(&program, 1, &[])?;
-    run(async {
-        let endpoint = cluster.endpoints()[0].clone();
-        let channel = Channel::from_shared(endpoint)?.connect().await?;
-        let error = SessionsClient::new(channel).open(OpenRequest {}).await.err();
-        let error = error.context("a real etcd opened a session")?;
-        ensure!(error.code() == Code::Unimplemented, "{error:?}");
         Ok(())
     })
 }

@@ -9,12 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::has_means;
+use kvd_tests::fault::metrics::{forget_log, write_until};
 use kvd_tests::fault::refusal::{Refusal, picture};
-
-use crate::away::{forget_log, write_until};
 
 /// A user without rights.
 const NOBODY: u32 = 65534;
@@ -236,24 +234,26 @@ fn a_member_must_be_in_its_own_initial_cluster() -> anyhow::Result<()> {
 
 #[test]
 fn an_unreadable_directory_is_refused() -> anyhow::Result<()> {
-    if !has_means("start::an_unreadable_directory_is_refused", &["setpriv"]) {
-        return Ok(());
-    }
     let folder = tempfile::tempdir()?;
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
     // Other users may not have access to the folder of the binary.
     let program = folder.path().join("kvd");
-    fs::copy(Program::kvd()?.path(), &program)?;
+    // If this process wrote the copy, a child of another test could inherit the open file, and it could not be started.
+    let copied = Command::new("cp").arg(Program::kvd()?.path()).arg(&program).status()?;
+    ensure!(copied.success(), "kvd was not copied");
     let data_dir = folder.path().join("m0");
     fs::create_dir(&data_dir)?;
-    fs::set_permissions(&data_dir, fs::Permissions::from_mode(0o700))?;
+    fs::set_permissions(&data_dir, fs::Permissions::from_mode(0o000))?;
     let arguments = [
         format!("--data-dir={}", data_dir.display()),
         "--listen-client-urls=http://127.0.0.1:0".to_owned(),
         "--advertise-client-urls=http://127.0.0.1:0".to_owned(),
         "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
     ];
-    let refusal = Refusal::of(&program, &arguments, Some(NOBODY))?;
+    // No permission stops root.
+    let user = rustix::process::geteuid().is_root().then_some(NOBODY);
+    let refusal = Refusal::of(&program, &arguments, user)?;
+    fs::set_permissions(&data_dir, fs::Permissions::from_mode(0o700))?;
     refusal.ensure_says(&["no permission", "m0", "owner"])
 }
 

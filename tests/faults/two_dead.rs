@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use tonic::{Code, Status};
 
-/// etcd's request timeout is 7 s with default flags (5 s and two election timeouts); a busy machine adds to it.
-const REQUEST_TIMEOUT: std::ops::Range<Duration> =
-    Duration::from_millis(6_500)..Duration::from_secs(14);
+/// etcd's request timeout is 7 s with default flags (5 s and two election timeouts). The lab checks the upper limit.
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(6_500);
 
 /// A member without the others serves serializable reads; other requests time out with etcd's error text. When the
 /// others come back, service resumes by itself.
@@ -26,10 +26,7 @@ fn a_member_alone_serves_serializable_reads() -> anyhow::Result<()> {
     let reply = caller.raw_get(&alone, "k", true)?;
     ensure!(reply.kvs[0].value == "before", "a serializable read went wrong: {reply:?}");
     // A former leader may still add a write to its log that it cannot commit, so wait until there is no leader.
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while caller.status(&alone)?.leader != 0 {
-        ensure!(Instant::now() < deadline, "a member alone still names a leader");
-    }
+    wait::until("m0 names no leader", || Ok(caller.status(&alone)?.leader == 0))?;
     let (status, took) = timed(|| caller.raw_get(&alone, "k", false).map(|_| ()))?;
     ensure_is(&status, Code::Unavailable, "etcdserver: request timed out", took)?;
     let (status, took) = timed(|| caller.raw_put(&alone, "k", b"alone".to_vec()).map(|_| ()))?;
@@ -113,6 +110,6 @@ fn timed(call: impl FnOnce() -> Result<(), Status>) -> anyhow::Result<(Status, D
 fn ensure_is(status: &Status, code: Code, text: &str, took: Duration) -> anyhow::Result<()> {
     ensure!(status.code() == code, "{status:?} after {took:?}");
     ensure!(status.message() == text, "{status:?} after {took:?}");
-    ensure!(REQUEST_TIMEOUT.contains(&took), "{status:?} after {took:?}");
+    ensure!(took >= REQUEST_TIMEOUT_MIN, "{status:?} after {took:?}");
     Ok(())
 }

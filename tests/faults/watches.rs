@@ -8,18 +8,18 @@ use kvd_client::proto::etcdserverpb::watch_request::RequestUnion;
 use kvd_client::proto::etcdserverpb::{
     CompactionRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use kvd_tests::cluster::process::{Cluster, Program};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait::{self, TIMEOUT};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::many_threads;
+use kvd_tests::fault::metrics::{forget_log, metric, sent_bytes};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::away::{forget_log, metric, sent_bytes};
 use crate::join::Kvctl;
 
-/// How long anything may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Watches, first on one stream, then each on its own.
 const MANY: usize = 10_000;
 /// Streams on one connection.
@@ -58,7 +58,7 @@ impl Stream {
 
     /// The next response; an error if none comes.
     async fn next(&mut self) -> anyhow::Result<Result<WatchResponse, Status>> {
-        let message = tokio::time::timeout(PATIENCE, self.responses.message()).await;
+        let message = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
         match message.context("nothing came")? {
             Ok(Some(response)) => Ok(Ok(response)),
             Ok(None) => anyhow::bail!("the stream ended without a word"),
@@ -87,14 +87,11 @@ async fn connect(endpoint: &str) -> anyhow::Result<Channel> {
 
 /// Waits until a member has this many watches.
 fn wait_watchers(endpoint: &str, count: u64) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    wait::ok(&format!("{endpoint} has {count} watches"), || {
         let now = metric(endpoint, "etcd_debugging_mvcc_watcher_total")?;
-        if now == Some(count) {
-            return Ok(());
-        }
-        ensure!(Instant::now() < deadline, "{now:?} watches for ever, not {count}");
-    }
+        ensure!(now == Some(count), "it has {now:?}");
+        Ok(())
+    })
 }
 
 /// Ten thousand watches on one stream, and as many with their own streams. All receive their events, and when their
@@ -229,7 +226,7 @@ fn a_request_that_is_too_large_ends_the_stream() -> anyhow::Result<()> {
 /// A stream that requires a leader ends with an error if there is none; the others continue once there is one again.
 #[test]
 fn a_stream_ends_without_a_leader_if_it_asked_for_one() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &many_threads())?;
     let endpoint = cluster.endpoints()[0].clone();
     let caller = Caller::new(&cluster.endpoints())?;
     let runtime = runtime()?;
@@ -343,7 +340,7 @@ async fn until(stream: &mut Stream, last: i64) -> anyhow::Result<Seen> {
 /// `kvctl watch` knows all members, so it continues at another one and misses nothing.
 #[test]
 fn a_watch_of_kvctl_outlives_every_member() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &crate::members::many_threads())?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &many_threads())?;
     let caller = Caller::new(&cluster.endpoints())?;
     let mut kvctl =
         Kvctl::start(&["--endpoints", &cluster.endpoints().join(","), "watch", "a", "--rev", "1"])?;

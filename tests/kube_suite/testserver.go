@@ -1,7 +1,7 @@
 // Package testserver gives each of Kubernetes' storage tests a server process of its own. It takes
 // the place of the package of this name in k8s.io/apiserver, which embeds an etcd.
 //
-// KVD_SUITE_SERVER names the program, KVD_SUITE_PROGRESS its flag for the time between progress
+// SUITE_SERVER names the program, SUITE_PROGRESS its flag for the time between progress
 // notifications.
 package testserver
 
@@ -76,13 +76,13 @@ func start(t testing.TB, config *embed.Config) string {
 		t.Fatal(err)
 	}
 	defer said.Close()
-	server := exec.Command(os.Getenv("KVD_SUITE_SERVER"),
+	server := exec.Command(os.Getenv("SUITE_SERVER"),
 		"--name=m", "--data-dir="+filepath.Join(folder, "data"), "--log-level=warn",
 		"--listen-client-urls="+clientURL, "--advertise-client-urls="+clientURL,
 		"--listen-peer-urls="+peerURL, "--initial-advertise-peer-urls="+peerURL,
 		"--initial-cluster=m="+peerURL)
 	if interval := config.WatchProgressNotifyInterval; interval != 0 {
-		server.Args = append(server.Args, os.Getenv("KVD_SUITE_PROGRESS")+"="+interval.String())
+		server.Args = append(server.Args, os.Getenv("SUITE_PROGRESS")+"="+interval.String())
 	}
 	server.Stdout, server.Stderr = said, said
 	if err := server.Start(); err != nil {

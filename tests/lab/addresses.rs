@@ -6,15 +6,17 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{JoinHandle, park_timeout};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use kvd_client::proto::etcdserverpb::RangeRequest;
+use kvd_kit::settings::runs;
+use kvd_kit::wait;
 
-use crate::measure::{Measured, runs};
+use crate::measure::Measured;
 use crate::network::{CLIENTS, Network};
-use crate::site::{LOOK, MEMBERS, Process, Role, Site, holders, shell, until};
+use crate::site::{LOOK, MEMBERS, Process, Role, Site, holders, shell};
 use crate::writer::{Writer, client};
 
 /// Longest time without an answer when the program on the holder is killed, and when the holder loses its network.
@@ -28,7 +30,7 @@ const ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 77, 0, 200), Ipv4Addr::new(1
 
 #[test]
 fn a_virtual_address_moves_from_member_to_member() -> Result<()> {
-    let Some(site) = site("members", &["keepalived", "curl"], 0, "")? else { return Ok(()) };
+    let site = site(&["keepalived", "curl"], 0, "")?;
     moves(site, Role::Member, 0)
 }
 
@@ -36,7 +38,7 @@ fn a_virtual_address_moves_from_member_to_member() -> Result<()> {
 fn a_virtual_address_moves_from_balancer_to_balancer() -> Result<()> {
     let needed = ["keepalived", "curl", "haproxy"];
     let balancers = "balancers:\n  program: haproxy";
-    let Some(mut site) = site("balancers", &needed, 2, balancers)? else { return Ok(()) };
+    let mut site = site(&needed, 2, balancers)?;
     for place in MEMBERS..MEMBERS + 2 {
         site.start(Role::Balancer, place)?;
         site.until_healthy(place)?;
@@ -47,8 +49,8 @@ fn a_virtual_address_moves_from_balancer_to_balancer() -> Result<()> {
 #[test]
 fn pacemaker_moves_a_virtual_address() -> Result<()> {
     let needed = ["pacemakerd", "corosync", "curl"];
-    let site = site("pacemaker", &needed, 0, "address-manager: pacemaker")?;
-    site.map_or(Ok(()), |site| moves(site, Role::Member, 0))
+    let site = site(&needed, 0, "address-manager: pacemaker")?;
+    moves(site, Role::Member, 0)
 }
 
 /// It has no favourite host, so the address stays where it went.
@@ -56,11 +58,11 @@ fn pacemaker_moves_a_virtual_address() -> Result<()> {
 fn kvd_moves_a_virtual_address_itself() -> Result<()> {
     let [address, _] = ADDRESSES;
     let settings = format!("virtual-addresses: [{{address: {address}}}]\naddress-manager: kvd");
-    let Some(mut site) = Site::new("vip", &["arping"], 0, &settings)? else { return Ok(()) };
+    let mut site = Site::new(&["arping"], 0, &settings)?;
     (0..MEMBERS).try_for_each(|place| site.start(Role::Addresses, place))?;
     let names: Vec<String> = (0..MEMBERS).map(|place| site.network.name(place)).collect();
     let holder = || {
-        until("one host holds it", || Ok(holders(&names, address)?.len() == 1))?;
+        wait::until("one host holds it", || Ok(holders(&names, address)?.len() == 1))?;
         holders(&names, address)?.pop().context("it has moved")
     };
     holder()?;
@@ -72,10 +74,10 @@ fn kvd_moves_a_virtual_address_itself() -> Result<()> {
         ("the holder's `kvd vip` is killed", LIMITS[1]),
     ];
     let mut measured = faults.map(Measured::new);
-    for _ in 0..runs()? {
+    for _ in 0..runs(1) {
         for (fault, measured) in measured.iter_mut().enumerate() {
             let served = writer.count();
-            until("the writer is served", || Ok(writer.count() > served + 20))?;
+            wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
             let place = holder()?;
             let begin = Instant::now();
             match fault {
@@ -83,7 +85,7 @@ fn kvd_moves_a_virtual_address_itself() -> Result<()> {
                 1 => site.network.cut_off(place)?,
                 _ => site.kill(Role::Addresses, place)?,
             }
-            park_timeout(AFTER);
+            wait::let_pass(AFTER);
             measured.add(writer.silence(begin));
             match fault {
                 0 => site.start(Role::Member, place)?,
@@ -108,9 +110,7 @@ fn bird_announces_healthy_hosts() -> Result<()> {
         "virtual-addresses: [{{address: {address}}}]\naddress-manager: bird\n\
          bgp: {{as-number: 64512, routers: [{{address: {router}, as-number: 64513}}]}}"
     );
-    let Some(mut site) = Site::new("bird", &["bird", "curl"], 0, &settings)? else {
-        return Ok(());
-    };
+    let mut site = Site::new(&["bird", "curl"], 0, &settings)?;
     (0..MEMBERS).try_for_each(|place| site.start(Role::Addresses, place))?;
     // The clients' host is the router.
     let neighbour = |place: usize| {
@@ -132,7 +132,7 @@ fn bird_announces_healthy_hosts() -> Result<()> {
     let clients = site.network.name(CLIENTS);
     // The route has a line for each of several hosts.
     let leads_to = |hosts: usize| {
-        until(&format!("the router knows {hosts} hosts"), || {
+        wait::until(&format!("the router knows {hosts} hosts"), || {
             let mut ip = Command::new("ip");
             ip.args(["-n", &clients, "route", "show", &address.to_string()]);
             let route = String::from_utf8(ip.output()?.stdout)?;
@@ -144,11 +144,11 @@ fn bird_announces_healthy_hosts() -> Result<()> {
     let mut measured = Measured::new(("a member is killed", LIMITS[0]));
     for place in 0..MEMBERS {
         let served = writer.count();
-        until("the writer is served", || Ok(writer.count() > served + 20))?;
+        wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
         let begin = Instant::now();
         site.kill(Role::Member, place)?;
         leads_to(MEMBERS - 1)?;
-        park_timeout(AFTER);
+        wait::let_pass(AFTER);
         measured.add(writer.silence(begin));
         site.start(Role::Member, place)?;
         leads_to(MEMBERS)?;
@@ -159,19 +159,19 @@ fn bird_announces_healthy_hosts() -> Result<()> {
 
 #[test]
 fn the_last_host_keeps_an_address() -> Result<()> {
-    let Some(mut site) = site("last", &["keepalived", "curl"], 0, "")? else { return Ok(()) };
+    let mut site = site(&["keepalived", "curl"], 0, "")?;
     (0..MEMBERS).try_for_each(|place| site.start(Role::Addresses, place))?;
     let names: Vec<String> = (0..MEMBERS).map(|place| site.network.name(place)).collect();
     let held_by = |at: usize, place: usize| {
         let what = format!("host {place} holds {}", ADDRESSES[at]);
-        until(&what, || Ok(holders(&names, ADDRESSES[at])? == [place]))
+        wait::until(&what, || Ok(holders(&names, ADDRESSES[at])? == [place]))
     };
     held_by(0, 0)?;
     held_by(1, 1)?;
     site.kill(Role::Member, 0)?;
     site.kill(Role::Member, 1)?;
     // The last member has no majority, but still answers some reads.
-    until("the last member is unhealthy", || Ok(!site.is_healthy(2)?))?;
+    wait::until("the last member is unhealthy", || Ok(!site.is_healthy(2)?))?;
     held_by(0, 2)?;
     site.network.run(move || async move {
         let range = RangeRequest { key: "a".into(), serializable: true, ..Default::default() };
@@ -179,19 +179,19 @@ fn the_last_host_keeps_an_address() -> Result<()> {
         Ok(())
     })?;
     // The second address is strict.
-    until("no host holds it", || Ok(holders(&names, ADDRESSES[1])?.is_empty()))?;
+    wait::until("no host holds it", || Ok(holders(&names, ADDRESSES[1])?.is_empty()))?;
     site.start(Role::Member, 1)?;
     held_by(0, 1)?;
     held_by(1, 1)
 }
 
 /// Hosts with two virtual addresses, of which the second is strict.
-fn site(test: &str, needed: &[&str], balancers: usize, settings: &str) -> Result<Option<Site>> {
+fn site(needed: &[&str], balancers: usize, settings: &str) -> Result<Site> {
     let [first, second] = ADDRESSES;
     let addresses = format!(
         "virtual-addresses: [{{address: {first}}}, {{address: {second}, interface: eth0, strict: true}}]\n"
     );
-    Site::new(test, needed, balancers, &format!("{addresses}{settings}"))
+    Site::new(needed, balancers, &format!("{addresses}{settings}"))
 }
 
 /// Kills the program on the holder, and then cuts the holder off, while a client writes through the address.
@@ -200,29 +200,30 @@ fn moves(mut site: Site, role: Role, first: usize) -> Result<()> {
     places.clone().try_for_each(|place| site.start(Role::Addresses, place))?;
     let names: Vec<String> = places.map(|place| site.network.name(place)).collect();
     let [address, _] = ADDRESSES;
-    let returned = || until("the first host holds it", || Ok(holders(&names, address)? == [0]));
+    let returned =
+        || wait::until("the first host holds it", || Ok(holders(&names, address)? == [0]));
     returned()?;
     let writer = Writer::start(&site.network, address)?;
     let faults = ["the holder's program is killed", "the holder is cut off"];
     let mut measured = [(faults[0], LIMITS[0]), (faults[1], LIMITS[1])].map(Measured::new);
     let guard = Guard::start(names.clone(), address);
-    for _ in 0..runs()? {
+    for _ in 0..runs(1) {
         let served = writer.count();
-        until("the writer is served", || Ok(writer.count() > served + 20))?;
+        wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
         let begin = Instant::now();
         site.kill(role, first)?;
-        park_timeout(AFTER);
+        wait::let_pass(AFTER);
         measured[0].add(writer.silence(begin));
         site.start(role, first)?;
         returned()?;
 
         let served = writer.count();
-        until("the writer is served", || Ok(writer.count() > served + 20))?;
+        wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
         let begin = Instant::now();
         // A holder that is cut off from the clients harms none of them.
         guard.ignore(Some(0));
         site.network.cut_off(first)?;
-        park_timeout(AFTER);
+        wait::let_pass(AFTER);
         measured[1].add(writer.silence(begin));
         site.network.heal()?;
         guard.ignore(None);
@@ -259,7 +260,7 @@ impl Guard {
                 } else {
                     since = None;
                 }
-                park_timeout(LOOK);
+                wait::let_pass(LOOK);
             }
             Ok(longest)
         });

@@ -3,17 +3,18 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
-use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use kvd_client::proto::etcdserverpb::WatchCreateRequest;
-use kvd_tests::tools;
+use kvd_kit::programs;
+use kvd_kit::settings::runs;
+use kvd_kit::wait::{self, TIMEOUT};
 use tokio::net::TcpStream;
 
-use crate::measure::{Measured, runs};
+use crate::measure::Measured;
 use crate::network::Network;
-use crate::site::{MEMBERS, PATIENCE, Role, Site, until};
+use crate::site::{MEMBERS, Role, Site};
 use crate::writer::{Writer, client};
 
 /// Longest time without an answer when a follower is killed, and when the leader is killed.
@@ -24,19 +25,19 @@ const AFTER: Duration = Duration::from_secs(4);
 #[test]
 fn haproxy_replaces_a_killed_member() -> Result<()> {
     let settings = "balancers:\n  program: haproxy";
-    let Some(mut site) = Site::new("haproxy", &["haproxy"], 1, settings)? else { return Ok(()) };
+    let mut site = Site::new(&["haproxy"], 1, settings)?;
     site.start(Role::Balancer, MEMBERS)?;
     site.until_healthy(MEMBERS)?;
     let writer = Writer::start(&site.network, Network::address(MEMBERS))?;
     let mut measured = [("a follower is killed", LIMITS[0]), ("the leader is killed", LIMITS[1])]
         .map(Measured::new);
-    for _ in 0..runs()? {
+    for _ in 0..runs(1) {
         for (is_leader, measured) in [false, true].into_iter().zip(&mut measured) {
-            until("the writer is served", || Ok(writer.count() > 20))?;
+            wait::until("the writer is served", || Ok(writer.count() > 20))?;
             let member = site.member(is_leader)?;
             let begin = Instant::now();
             site.kill(Role::Member, member)?;
-            park_timeout(AFTER);
+            wait::let_pass(AFTER);
             measured.add(writer.silence(begin));
             site.start(Role::Member, member)?;
             site.until_healthy(member)?;
@@ -49,14 +50,14 @@ fn haproxy_replaces_a_killed_member() -> Result<()> {
 #[test]
 fn a_rolling_restart_behind_haproxy_fails_no_request() -> Result<()> {
     let settings = "balancers:\n  program: haproxy";
-    let Some(mut site) = Site::new("rolling", &["haproxy"], 1, settings)? else { return Ok(()) };
+    let mut site = Site::new(&["haproxy"], 1, settings)?;
     site.start(Role::Balancer, MEMBERS)?;
     site.until_healthy(MEMBERS)?;
     let writer = Writer::start(&site.network, Network::address(MEMBERS))?;
-    for _ in 0..runs()? {
+    for _ in 0..runs(1) {
         for member in 0..MEMBERS {
             let served = writer.count();
-            until("the writer is served", || Ok(writer.count() > served + 20))?;
+            wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
             site.restart(member)?;
             site.until_healthy(member)?;
         }
@@ -80,7 +81,7 @@ fn nginx_avoids_members_without_a_majority() -> Result<()> {
 /// Passes a put and a watch, also after a member that the balancer still reaches has lost the others.
 fn avoids(program: &str, needed: &[&str]) -> Result<()> {
     let settings = format!("balancers:\n  program: {program}");
-    let Some(mut site) = Site::new(program, needed, 1, &settings)? else { return Ok(()) };
+    let mut site = Site::new(needed, 1, &settings)?;
     site.start(Role::Balancer, MEMBERS)?;
     site.until_healthy(MEMBERS)?;
     passes(&site)?;
@@ -88,10 +89,10 @@ fn avoids(program: &str, needed: &[&str]) -> Result<()> {
     for other in (0..MEMBERS).filter(|other| *other != lost) {
         site.network.separate(lost, other)?;
     }
-    until("the member knows that it lost the others", || Ok(!site.is_healthy(lost)?))?;
-    until("the others have a new leader", || Ok(site.member(true)? != lost))?;
+    wait::until("the member knows that it lost the others", || Ok(!site.is_healthy(lost)?))?;
+    wait::until("the others have a new leader", || Ok(site.member(true)? != lost))?;
     // The balancer asks for the members' health every half second, and believes the third answer.
-    park_timeout(Duration::from_secs(2));
+    wait::let_pass(Duration::from_secs(2));
     let connections = site.network.connections(lost)?;
     ensure!(connections == 0, "the lost member has {connections} connections");
     for _ in 0..10 {
@@ -107,7 +108,7 @@ fn passes(site: &Site) -> Result<()> {
         let request = WatchCreateRequest { key: "seen".into(), ..Default::default() };
         let mut watch = client(address)?.watch(request).await.context("a watch")?;
         client(address)?.put("seen", "1").await.context("a put")?;
-        let update = tokio::time::timeout(PATIENCE, watch.next()).await?;
+        let update = tokio::time::timeout(TIMEOUT, watch.next()).await?;
         update.context("the watch ended")??;
         Ok(())
     })
@@ -116,7 +117,7 @@ fn passes(site: &Site) -> Result<()> {
 /// Members with the generated rules for nftables serve clients, who reach no other port.
 #[test]
 fn clients_reach_only_the_client_port() -> Result<()> {
-    let Some(site) = Site::new("firewall", &["curl"], 0, "")? else { return Ok(()) };
+    let site = Site::new(&["curl"], 0, "")?;
     let is_open = |port: u16| {
         site.network.run(move || async move {
             let address = (Network::address(0), port);
@@ -133,16 +134,13 @@ fn clients_reach_only_the_client_port() -> Result<()> {
 /// Envoy itself is not started: its authors publish no program in a place that these tests can use.
 #[test]
 fn envoys_configuration_follows_its_schema() -> Result<()> {
-    let Some(go) = tools::in_path("go") else {
-        tools::skip("envoy", "there is no go in PATH");
-        return Ok(());
-    };
+    let go = programs::find("go")?;
     let folder = tempfile::tempdir()?;
     let description = "members: [{name: a, address: 10.0.0.1}, {name: b, address: 'fd00::2'}]\n\
         clients: [10.0.0.0/8, 'fd00::/8', 192.168.0.1]\n\
         balancers: {program: envoy, hosts: [{name: lb, address: 10.0.0.9}]}\n";
     fs::write(folder.path().join("cluster.yaml"), description)?;
-    let mut kvctl = Command::new(tools::kvctl()?);
+    let mut kvctl = programs::command(programs::kvctl()?);
     kvctl.args(["generate", "--topology=external", "cluster.yaml"]).current_dir(&folder);
     ensure!(kvctl.output()?.status.success(), "kvctl generate");
     // The reason for which the check refuses a text, if it does.
@@ -151,7 +149,7 @@ fn envoys_configuration_follows_its_schema() -> Result<()> {
         fs::write(&file, text)?;
         let mut check = Command::new(&go);
         check.args(["run", "-buildvcs=false", "."]);
-        check.current_dir(tools::workspace().join("tests/lab/envoy"));
+        check.current_dir(programs::workspace().join("tests/lab/envoy"));
         let output = check.stdin(Stdio::from(fs::File::open(file)?)).output()?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         Ok((!output.status.success()).then_some(said))

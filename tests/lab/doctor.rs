@@ -3,10 +3,11 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, ensure};
+use kvd_kit::wait;
 use serde_json::Value;
 
 use crate::network::{CLIENTS, Network};
-use crate::site::{MEMBERS, Role, Site, until};
+use crate::site::{MEMBERS, Role, Site};
 
 /// The problems that `doctor` finds on a host, with their remedies.
 fn problems(site: &Site, place: usize) -> Result<String> {
@@ -18,7 +19,7 @@ fn problems(site: &Site, place: usize) -> Result<String> {
 }
 
 fn finds(site: &Site, place: usize, expected: &str) -> Result<()> {
-    until(expected, || Ok(problems(site, place)?.contains(expected)))
+    wait::until(expected, || Ok(problems(site, place)?.contains(expected)))
         .with_context(|| format!("{:?}", problems(site, place)))
 }
 
@@ -30,7 +31,7 @@ fn faults_of_a_virtual_address_are_found() -> Result<()> {
         "virtual-addresses: [{{address: {address}, interface: eth0, router-id: 7}}]\nbalancers:\n  program: haproxy"
     );
     let needed = ["keepalived", "haproxy", "curl", "arping"];
-    let Some(mut site) = Site::new("doctor", &needed, 2, &settings)? else { return Ok(()) };
+    let mut site = Site::new(&needed, 2, &settings)?;
     let (holder, spare) = (MEMBERS, MEMBERS + 1);
     site.start(Role::Balancer, holder)?;
     site.start(Role::Addresses, holder)?;
@@ -42,7 +43,7 @@ fn faults_of_a_virtual_address_are_found() -> Result<()> {
     site.run(CLIENTS, &route)?;
     site.run(spare, &route)?;
     for place in [CLIENTS, holder] {
-        until("all is well", || Ok(problems(&site, place)?.is_empty()))
+        wait::until("all is well", || Ok(problems(&site, place)?.is_empty()))
             .with_context(|| format!("{:?}", problems(&site, place)))?;
     }
 
@@ -60,12 +61,12 @@ fn faults_of_a_virtual_address_are_found() -> Result<()> {
 #[test]
 fn an_only_balancer_is_a_single_point_of_failure() -> Result<()> {
     let settings = "balancers:\n  program: haproxy";
-    let Some(mut site) = Site::new("doctor", &["haproxy"], 1, settings)? else { return Ok(()) };
+    let mut site = Site::new(&["haproxy"], 1, settings)?;
     site.start(Role::Balancer, MEMBERS)?;
     finds(&site, CLIENTS, "h3 is the only balancer")?;
     let get =
         format!("kvctl --endpoints={}:2379 --command-timeout=1s get k", Network::address(MEMBERS));
-    until("it serves", || Ok(site.run(CLIENTS, &get).is_ok()))?;
+    wait::until("it serves", || Ok(site.run(CLIENTS, &get).is_ok()))?;
     site.kill(Role::Balancer, MEMBERS)?;
-    until("its clients fail with it", || Ok(site.run(CLIENTS, &get).is_err()))
+    wait::until("its clients fail with it", || Ok(site.run(CLIENTS, &get).is_err()))
 }

@@ -1,16 +1,16 @@
 //! Sixty clients while one of three members is killed, frozen or cut off.
 
-use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kvd_client::{Client, Options};
-use kvd_tests::cluster::process::{Cluster, Place, Program};
+use kvd_kit::cluster::{Cluster, Place, Program};
+use kvd_kit::wait::{self, TIMEOUT};
 use tempfile::TempDir;
 
 use crate::crowd::{Crowd, judge};
 use crate::measure::data_folder;
-use crate::network::{Network, is_possible};
+use crate::network::Network;
 
 const CLIENTS: usize = 60;
 /// How many of them one of three members may serve.
@@ -19,8 +19,6 @@ const SHARE: std::ops::RangeInclusive<usize> = 12..=28;
 const AWAY: Duration = Duration::from_secs(5);
 /// Time limit until the clients are evenly spread again.
 const BALANCE_MAX: Duration = Duration::from_secs(60);
-/// Time limit until a returning member serves.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest call when a follower is lost, and when the leader is lost.
 const LIMITS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
 /// Pause between two checks.
@@ -35,17 +33,17 @@ enum Fault {
 
 #[test]
 fn nobody_waits_long_for_a_killed_member() -> Result<()> {
-    scene("nobody_waits_long_for_a_killed_member", Fault::Kill)
+    scene(Fault::Kill)
 }
 
 #[test]
 fn nobody_waits_long_for_a_member_that_stands_still() -> Result<()> {
-    scene("nobody_waits_long_for_a_member_that_stands_still", Fault::Stop)
+    scene(Fault::Stop)
 }
 
 #[test]
 fn nobody_waits_long_for_a_member_that_is_cut_off() -> Result<()> {
-    scene("nobody_waits_long_for_a_member_that_is_cut_off", Fault::CutOff)
+    scene(Fault::CutOff)
 }
 
 struct Scene {
@@ -55,10 +53,7 @@ struct Scene {
     _folder: TempDir,
 }
 
-fn scene(test: &str, fault: Fault) -> Result<()> {
-    if !is_possible(test) {
-        return Ok(());
-    }
+fn scene(fault: Fault) -> Result<()> {
     let mut scene = Scene::new()?;
     let crowd = Crowd::start(&scene.network, scene.cluster.endpoints(), CLIENTS)?;
     scene.until_spread(&crowd).context("at the beginning")?;
@@ -66,7 +61,7 @@ fn scene(test: &str, fault: Fault) -> Result<()> {
         let member = scene.member(is_leader)?;
         let begin = Instant::now();
         scene.begin(fault, member)?;
-        park_timeout(AWAY);
+        wait::let_pass(AWAY);
         let calls = crowd.since(begin);
         let who = if is_leader { "leader" } else { "follower" };
         let longest = judge(&calls, limit)
@@ -98,14 +93,14 @@ impl Scene {
     fn member(&self, is_leader: bool) -> Result<usize> {
         let endpoints = self.cluster.endpoints();
         let begin = Instant::now();
-        while begin.elapsed() < PATIENCE {
+        while begin.elapsed() < TIMEOUT {
             let leads: Vec<bool> =
                 endpoints.iter().map(|endpoint| self.leads(endpoint)).collect::<Result<_>>()?;
             if leads.iter().filter(|leads| **leads).count() == 1 {
                 let found = leads.iter().position(|leads| *leads == is_leader);
                 return found.context("three members are there");
             }
-            park_timeout(LOOK);
+            wait::let_pass(LOOK);
         }
         bail!("no leader was found")
     }
@@ -141,7 +136,7 @@ impl Scene {
         }
         let endpoint = self.cluster.endpoints()[member].clone();
         self.network.run(move || async move {
-            let client = Client::lazy(Options::new([endpoint]))?.with_timeout(PATIENCE);
+            let client = Client::lazy(Options::new([endpoint]))?.with_timeout(TIMEOUT);
             client.get("back").await?;
             Ok(())
         })
@@ -152,7 +147,7 @@ impl Scene {
         let begin = Instant::now();
         loop {
             let since = Instant::now();
-            park_timeout(10 * LOOK);
+            wait::let_pass(10 * LOOK);
             let served = crowd.served_by(since);
             let connections: Vec<usize> =
                 (0..3).map(|member| self.network.connections(member)).collect::<Result<_>>()?;

@@ -4,23 +4,22 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use kvd_tests::tools;
+use kvd_kit::programs;
+use kvd_kit::wait::TIMEOUT;
 use serde_json::Value;
 
-use crate::network::{self, CLIENTS, Network};
+use crate::network;
+use crate::network::{CLIENTS, Network};
 use crate::site::{Process, from_unit};
 
 const MEMBERS: usize = 3;
 
-/// How long members may take to answer.
-const PATIENCE: Duration = Duration::from_secs(30);
-
 #[test]
 fn a_stacked_cluster_is_asked_on_its_own_hosts() -> Result<()> {
-    let Some((network, folder)) = generated("stacked")? else { return Ok(()) };
+    let (network, folder) = generated("stacked")?;
     let _members = start(&network, folder.path(), from_pod)?;
     for member in 0..MEMBERS {
         asks(&network, folder.path(), member)?;
@@ -30,7 +29,7 @@ fn a_stacked_cluster_is_asked_on_its_own_hosts() -> Result<()> {
 
 #[test]
 fn an_external_cluster_answers_its_clients_networks() -> Result<()> {
-    let Some((network, folder)) = generated("external")? else { return Ok(()) };
+    let (network, folder) = generated("external")?;
     let _members = start(&network, folder.path(), from_unit)?;
     asks(&network, folder.path(), CLIENTS)?;
     let stranger = kvctl(&network, 0, &format!("http://{}:2379", Network::address(1)), "get")?;
@@ -39,10 +38,7 @@ fn an_external_cluster_answers_its_clients_networks() -> Result<()> {
 }
 
 /// Generates the files of a cluster, and checks them with the tools that read them.
-fn generated(topology: &str) -> Result<Option<(Network, tempfile::TempDir)>> {
-    if !network::is_possible("generated") {
-        return Ok(None);
-    }
+fn generated(topology: &str) -> Result<(Network, tempfile::TempDir)> {
     let folder = tempfile::tempdir()?;
     let members: Vec<String> = (0..MEMBERS)
         .map(|at| {
@@ -53,12 +49,12 @@ fn generated(topology: &str) -> Result<Option<(Network, tempfile::TempDir)>> {
         .collect();
     let description = format!(
         "program: {}\nclients: [{}/32]\ncloud-balancer: {{provider: aws}}\nmembers:\n{}",
-        tools::kvd()?.display(),
+        programs::kvd()?.display(),
         Network::address(CLIENTS),
         members.concat()
     );
     fs::write(folder.path().join("cluster.yaml"), description)?;
-    let generated = Command::new(tools::kvctl()?)
+    let generated = programs::command(programs::kvctl()?)
         .args(["generate", "--topology", topology, "--output"])
         .arg(folder.path())
         .arg(folder.path().join("cluster.yaml"))
@@ -82,14 +78,11 @@ fn generated(topology: &str) -> Result<Option<(Network, tempfile::TempDir)>> {
             kubeadm_accepts(&network, &file)?;
         }
     }
-    Ok(Some((network, folder)))
+    Ok((network, folder))
 }
 
 fn kubeadm_accepts(network: &Network, file: &Path) -> Result<()> {
-    let Some(kubeadm) = tools::kubernetes("kubeadm") else {
-        tools::skip("generated", "no kubeadm: set KVD_KUBERNETES");
-        return Ok(());
-    };
+    let kubeadm = programs::find("kubeadm")?;
     // The operator's part. Without it, kubeadm looks for the newest version and for a default route.
     let whole = format!(
         "{}kubernetesVersion: v1.34.3\n---\napiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n\
@@ -108,10 +101,7 @@ fn kubeadm_accepts(network: &Network, file: &Path) -> Result<()> {
 
 /// A tool must print nothing on standard error, because some only warn about unknown settings.
 fn check(tool: &str, words: &[&str], file: &Path) -> Result<()> {
-    let Some(program) = tools::in_path(tool) else {
-        tools::skip("generated", &format!("there is no {tool} in PATH"));
-        return Ok(());
-    };
+    let program = programs::find(tool)?;
     let checked = Command::new(program).args(words).arg(file).output()?;
     let said = String::from_utf8_lossy(&checked.stderr).into_owned();
     ensure!(
@@ -161,7 +151,7 @@ fn from_pod(files: &Path) -> Result<Vec<String>> {
     let mut words: Vec<String> =
         command.iter().filter_map(|word| word.as_str().map(str::to_owned)).collect();
     ensure!(words[0] == "kvd", "{words:?}");
-    words[0] = tools::kvd()?.display().to_string();
+    words[0] = programs::kvd()?.display().to_string();
     Ok(words)
 }
 
@@ -178,7 +168,7 @@ fn start(
 fn asks(network: &Network, folder: &Path, place: usize) -> Result<()> {
     let flags = fs::read_to_string(folder.join("apiserver.flags"))?;
     let servers = flags.trim().strip_prefix("--etcd-servers=").context("--etcd-servers")?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !kvctl(network, place, servers, "put")? {
         ensure!(Instant::now() < deadline, "{servers} do not answer at place {place}");
     }
@@ -187,7 +177,7 @@ fn asks(network: &Network, folder: &Path, place: usize) -> Result<()> {
 
 fn kvctl(network: &Network, place: usize, endpoints: &str, command: &str) -> Result<bool> {
     let mut kvctl = Command::new("ip");
-    kvctl.args(["netns", "exec", &network.name(place)]).arg(tools::kvctl()?);
+    kvctl.args(["netns", "exec", &network.name(place)]).arg(programs::kvctl()?);
     kvctl.args([
         "--endpoints",
         endpoints,

@@ -1,15 +1,30 @@
-//! Members in separate networks, cut off by dropping their packets: connections then hang, while on loopback they would
-//! be refused. Needs root, `ip` and `nft`. Without them the tests say so and pass; with `KVD_REQUIRE_ALL=1` they fail.
+//! Tests that need root or judge a time, and tests of the fixtures. `.ci/run lab` runs them one at a time.
+//!
+//! Members run in separate networks and are cut off by dropping their packets: connections then hang, while on loopback
+//! they would be refused.
 
 mod addresses;
 mod balancers;
 mod crowd;
+mod disk;
+mod disk_full;
 mod doctor;
 mod failover;
+mod fixtures;
 mod generated;
+mod heartbeats;
+mod leases;
+mod mass_expiry;
 mod measure;
+mod memory;
+mod memory_limit;
 mod network;
+mod operator;
+mod packages;
+mod powercut;
+mod rolling;
 mod services;
 mod shared;
 mod site;
+mod succession;
 mod writer;

@@ -1,24 +1,15 @@
 //! Times that were measured several times.
 
-use std::env;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use kvd_tests::cluster::process::memory_folder;
+use kvd_kit::cluster::memory_folder;
+use kvd_kit::settings;
 use tempfile::TempDir;
-
-/// Names how often each fault is repeated.
-const RUNS: &str = "KVD_LAB_RUNS";
-
-/// How often each fault is repeated: once, unless `KVD_LAB_RUNS` is set.
-pub(crate) fn runs() -> Result<usize> {
-    let Ok(runs) = env::var(RUNS) else { return Ok(1) };
-    runs.parse().with_context(|| format!("{RUNS}={runs} is not a number"))
-}
 
 /// A folder for the members' data. Repeated runs give the documented figures, so they use a real disk.
 pub(crate) fn data_folder() -> Result<TempDir> {
-    Ok(if env::var_os(RUNS).is_some() { TempDir::new()? } else { memory_folder()? })
+    Ok(if settings::chosen_runs().is_some() { TempDir::new()? } else { memory_folder()? })
 }
 
 /// The times of one kind of fault.

@@ -6,16 +6,12 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use kvd_tests::tools;
+use kvd_kit::programs;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::runtime::Builder;
-
-/// These tests measure time, and the machine has few processors, so they run one at a time.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// The clients' position on the switch.
 pub(crate) const CLIENTS: usize = 100;
@@ -24,32 +20,17 @@ pub(crate) const CLIENTS: usize = 100;
 pub(crate) struct Network {
     prefix: String,
     members: usize,
-    _alone: MutexGuard<'static, ()>,
-}
-
-/// Whether such networks can be created here. If not, prints the reason, or fails if tests must not be skipped.
-pub(crate) fn is_possible(test: &str) -> bool {
-    let missing = if !rustix::process::geteuid().is_root() {
-        "root"
-    } else if tools::in_path("ip").is_none() {
-        "ip"
-    } else if tools::in_path("nft").is_none() {
-        "nft"
-    } else {
-        return true;
-    };
-    tools::skip(test, &format!("networks of its own need {missing}"));
-    false
 }
 
 impl Network {
     /// A network for this many members, and for clients.
     pub(crate) fn new(members: usize) -> Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        programs::ensure_root()?;
+        programs::find("ip").and(programs::find("nft"))?;
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("kvd{}x{count}", std::process::id());
-        let network = Self { prefix, members, _alone: alone };
+        let network = Self { prefix, members };
         let switch = network.switch();
         run("ip", &["netns", "add", &switch])?;
         run("ip", &["-n", &switch, "link", "add", "br0", "type", "bridge"])?;

@@ -6,9 +6,11 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use kvd_client::{Client, Options};
+use kvd_kit::wait::TIMEOUT;
 
-use crate::network::{self, CLIENTS, Network};
-use crate::site::{LOOK, MEMBERS, PATIENCE, Site};
+use crate::network;
+use crate::network::{CLIENTS, Network};
+use crate::site::{LOOK, MEMBERS, Site};
 
 /// The address of the Service, which no host has.
 const SERVICE: &str = "10.77.0.200";
@@ -29,11 +31,11 @@ fn serve_by(namespace: &str, members: usize) -> Result<()> {
 #[test]
 fn old_connections_spread_to_a_member_that_returns_to_a_service() -> Result<()> {
     let settings = "flags: [--max-connection-age=500ms]";
-    let Some(site) = Site::new("service", &["curl"], 0, settings)? else { return Ok(()) };
+    let site = Site::new(&["curl"], 0, settings)?;
     let namespace = site.network.name(CLIENTS);
     serve_by(&namespace, MEMBERS - 1)?;
     site.network.run(move || async move {
-        let options = Options::new([format!("{SERVICE}:2379")]).request_timeout(PATIENCE);
+        let options = Options::new([format!("{SERVICE}:2379")]).request_timeout(TIMEOUT);
         let clients = (0..60).map(|_| Client::lazy(options.clone()));
         let clients = clients.collect::<Result<Vec<_>, _>>()?;
         // No write may fail.
@@ -56,7 +58,7 @@ fn old_connections_spread_to_a_member_that_returns_to_a_service() -> Result<()> 
             if shares.len() == MEMBERS && shares.values().all(|share| (12..=28).contains(share)) {
                 return Ok(());
             }
-            ensure!(begin.elapsed() < PATIENCE, "{shares:?}");
+            ensure!(begin.elapsed() < TIMEOUT, "{shares:?}");
             tokio::time::sleep(LOOK).await;
         }
     })
@@ -68,7 +70,7 @@ fn keepalived_and_nftables_accept_the_files_for_ipvs() -> Result<()> {
     let settings = format!(
         "virtual-addresses: [{{address: {SERVICE}, interface: eth0}}]\nbalancers:\n  program: ipvs"
     );
-    let Some(site) = Site::new("ipvs", &["keepalived"], 1, &settings)? else { return Ok(()) };
+    let site = Site::new(&["keepalived"], 1, &settings)?;
     site.run(
         MEMBERS,
         "nft -f h3/kvd.nft

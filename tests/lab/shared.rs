@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use kvd_tests::tools;
+use kvd_kit::{programs, wait};
 
 use crate::network::{CLIENTS, Network};
-use crate::site::{CERTIFICATES, MEMBERS, Process, Role, Site, shell, until};
+use crate::site::{CERTIFICATES, MEMBERS, Process, Role, Site, shell};
 
 const SHARED: &str = "https://kv.test:6443";
 /// The user in the certificate of the clients.
@@ -24,7 +24,7 @@ web() { curl -isS --noproxy '*' -m 20 --cacert $ETCDCTL_CACERT --cert $ETCDCTL_C
 
 #[test]
 fn subdomains_through_haproxy() -> Result<()> {
-    let Some(scene) = Scene::checked("haproxy", "subdomain")? else { return Ok(()) };
+    let scene = Scene::checked("haproxy", "subdomain")?;
     let cluster = format!("{{server: '{SHARED}', certificate-authority: ca/ca.crt}}");
     let config = format!("clusters: [{{name: kv, cluster: {cluster}}}]");
     fs::write(scene.site.folder().join("kubeconfig"), config)?;
@@ -46,7 +46,7 @@ fn subdomains_through_kvds_gateway() -> Result<()> {
 
 #[test]
 fn paths_through_haproxy() -> Result<()> {
-    let Some(mut scene) = Scene::checked("haproxy", "path")? else { return Ok(()) };
+    let mut scene = Scene::checked("haproxy", "path")?;
     scene.a_new_member_changes_no_certificate()?;
     scene.haproxy_follows_the_authority()
 }
@@ -64,15 +64,13 @@ struct Scene {
 
 impl Scene {
     /// Starts everything, and makes the checks that all programs must pass in both modes.
-    fn checked(program: &str, mode: &str) -> Result<Option<Self>> {
+    fn checked(program: &str, mode: &str) -> Result<Self> {
         let described = if program == "kvd" { "haproxy" } else { program };
         let settings = format!(
             "certificates: {CERTIFICATES}\nport: 6443\nflags: [--bcrypt-cost=4]\n\
              balancers:\n  program: {described}\n  domain: kv.test\n  mode: {mode}"
         );
-        let Some(mut site) = Site::new(mode, &[described, "curl"], 1, &settings)? else {
-            return Ok(None);
-        };
+        let mut site = Site::new(&[described, "curl"], 1, &settings)?;
         let names =
             format!("{} kv.test h0.kv.test h1.kv.test h2.kv.test\n", Network::address(MEMBERS));
         fs::write(site.folder().join("hosts"), names)?;
@@ -89,7 +87,7 @@ impl Scene {
         scene.a_member_without_a_majority_is_reached_only_by_name()?;
         scene.a_watch_outlives_each_member()?;
         scene.users_keep_their_rights()?;
-        Ok(Some(scene))
+        Ok(scene)
     }
 
     fn client(&self, script: &str) -> Result<String> {
@@ -113,7 +111,7 @@ impl Scene {
         let ask = || self.client("kvctl endpoint health --cluster");
         let all =
             || Ok(ask().is_ok_and(|printed| printed.matches("is healthy").count() == MEMBERS));
-        until("all members answer", all).with_context(|| format!("{:?}", ask()))
+        wait::until("all members answer", all).with_context(|| format!("{:?}", ask()))
     }
 
     fn lists_have_the_addresses_that_work(&self) -> Result<()> {
@@ -132,10 +130,8 @@ impl Scene {
         let socket =
             format!("{upgrade} -H Sec-WebSocket-Key:AAAAAAAAAAAAAAAAAAAAAA== {url}/v3/watch");
         let opens = || self.client(&format!("web --http1.1 -m 0.5 {socket} || true"));
-        until("a WebSocket opens", || Ok(opens()?.contains("HTTP/1.1 101")))?;
-        if tools::etcd("etcdctl").is_some() {
-            self.expect("etcdctl endpoint health --cluster", &url)?;
-        }
+        wait::until("a WebSocket opens", || Ok(opens()?.contains("HTTP/1.1 101")))?;
+        self.expect("etcdctl endpoint health --cluster", &url)?;
         let own = |member| format!("https://{}:2379", Network::address(member));
         self.expect(&format!("kvctl --endpoints={} member list", own(0)), &own(1))
     }
@@ -150,7 +146,7 @@ impl Scene {
 
     fn a_watch_outlives_each_member(&mut self) -> Result<()> {
         let urls: Vec<String> = (0..MEMBERS).map(|member| self.url(member)).collect();
-        let kvctl = format!("{} --endpoints={}", tools::kvctl()?.display(), urls.join(","));
+        let kvctl = format!("{} --endpoints={}", programs::kvctl()?.display(), urls.join(","));
         let folder = self.site.folder().to_owned();
         let script =
             format!("cd {}\n{CLIENT}exec {kvctl} watch k --rev=1 >watched", folder.display());
@@ -160,7 +156,7 @@ impl Scene {
             scene.client(&format!("{kvctl} put k {value}"))?;
             expected.push_str(&format!("PUT\nk\n{value}\n"));
             let watched = || fs::read_to_string(folder.join("watched")).unwrap_or_default();
-            until("the watch has each event once", || Ok(watched() == expected))
+            wait::until("the watch has each event once", || Ok(watched() == expected))
                 .with_context(watched)
         };
         put(self, "first".to_owned())?;
@@ -173,7 +169,7 @@ impl Scene {
                 let lost = format!("! kvctl --endpoints={url} --command-timeout=300ms get k");
                 let is_told =
                     || Ok(self.client(&lost)?.contains("there is no connection available"));
-                until("the proxy says that it sent nothing", is_told)?;
+                wait::until("the proxy says that it sent nothing", is_told)?;
             }
             self.site.start(Role::Member, member)?;
             self.until_all_answer()?;
@@ -200,7 +196,7 @@ impl Scene {
         let direct = format!("https://{}:2379", Network::address(0));
         for (url, refusal) in [(SHARED, "grpc-status: 7"), (&direct, "trusted-proxies")] {
             // curl may drop an answer that comes before it has sent the whole request.
-            until(refusal, || Ok(self.client(&forged(url))?.contains(refusal)))?;
+            wait::until(refusal, || Ok(self.client(&forged(url))?.contains(refusal)))?;
         }
         let claim = "-H Grpc-Metadata-kvd-client-name-bin:cm9vdA==";
         self.expect(
@@ -217,7 +213,7 @@ impl Scene {
             "sed s/kv.test/old.test/ cluster.yaml >old.yaml; kvctl tls rotate --only=h1 old.yaml",
         )?;
         let doctor = || self.client("kvctl doctor || true");
-        until("doctor names it", || Ok(doctor()?.contains("but not for h1.kv.test")))?;
+        wait::until("doctor names it", || Ok(doctor()?.contains("but not for h1.kv.test")))?;
         self.expect("kvctl tls rotate --only=h1 --wildcard cluster.yaml", "stolen key")?;
         self.until_all_answer()?;
         ensure!(others()? == before, "other members got new certificates");
@@ -256,7 +252,7 @@ impl Scene {
         let is_left_out = |answers: String| {
             answers.matches("kv-member").count() == 9 && !answers.contains("kv-member: h0")
         };
-        until("it is left out", || Ok(is_left_out(self.client(&ask)?)))?;
+        wait::until("it is left out", || Ok(is_left_out(self.client(&ask)?)))?;
         self.expect(&format!("web {}/version", self.url(0)), "kv-member: h0")?;
         self.site.network.heal()?;
         self.until_all_answer()
@@ -277,7 +273,7 @@ fn gateway(site: &Site, by_path: bool) -> Result<Process> {
     let domain = if by_path { "" } else { ".kv.test" };
     let member = |at| format!("h{at}{domain}=https://{}:2379", Network::address(at));
     let endpoints = (0..MEMBERS).map(member).collect::<Vec<_>>().join(",");
-    let kvd = tools::kvd()?;
+    let kvd = programs::kvd()?;
     let mut script = format!(
         "exec {} gateway start --listen-addr=:6443 --health-port=2381 --endpoints={endpoints}",
         kvd.display()

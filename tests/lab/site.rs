@@ -6,21 +6,20 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::thread::park_timeout;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use kvd_tests::tools;
+use kvd_kit::programs::{self, Etcd};
+use kvd_kit::wait;
 use tempfile::TempDir;
 
 use crate::measure::data_folder;
-use crate::network::{self, CLIENTS, Network};
+use crate::network;
+use crate::network::{CLIENTS, Network};
 
 /// Where each host has its certificates, according to descriptions with `certificates`.
 pub(crate) const CERTIFICATES: &str = "/run/pki";
 
-/// Time limit for all that is not measured.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause between two checks.
 pub(crate) const LOOK: Duration = Duration::from_millis(50);
 /// Number of members; their hosts come before those of the balancers.
@@ -84,19 +83,10 @@ pub(crate) struct Site {
 
 impl Site {
     /// Generates the files for three members and this many balancers, and starts the members. `settings` are lines of
-    /// the description. Returns `None` if a program is missing, and the test cannot run.
-    pub(crate) fn new(
-        test: &str,
-        programs: &[&str],
-        balancers: usize,
-        settings: &str,
-    ) -> Result<Option<Self>> {
-        if !network::is_possible(test) {
-            return Ok(None);
-        }
-        if let Some(missing) = programs.iter().find(|name| program(name).is_none()) {
-            tools::skip(test, &format!("there is no {missing} in PATH"));
-            return Ok(None);
+    /// the description. The programs in `needed` must be installed.
+    pub(crate) fn new(needed: &[&str], balancers: usize, settings: &str) -> Result<Self> {
+        for name in needed {
+            programs::find(name)?;
         }
         let folder = tempfile::tempdir()?;
         let data = data_folder()?;
@@ -112,7 +102,7 @@ impl Site {
         for member in 0..MEMBERS {
             site.until_healthy(member)?;
         }
-        Ok(Some(site))
+        Ok(site)
     }
 
     /// The files of a host.
@@ -128,7 +118,7 @@ impl Site {
     /// Runs a script on a host, in [`Self::folder`], and returns all that it printed. It fails with its first command
     /// that fails.
     pub(crate) fn run(&self, place: usize, script: &str) -> Result<String> {
-        let programs = [tools::kvctl()?].into_iter().chain(tools::etcd("etcdctl"));
+        let programs = [programs::kvctl()?, Etcd::V3_5.program("etcdctl")?].into_iter();
         let folders = programs.filter_map(|it| Some(format!("{}:", it.parent()?.display())));
         let script = format!("exec 2>&1\nPATH={}$PATH\n{script}", folders.collect::<String>());
         let mut command = Command::new("ip");
@@ -169,7 +159,7 @@ impl Site {
 
     /// Waits until a host says that it is healthy.
     pub(crate) fn until_healthy(&self, place: usize) -> Result<()> {
-        until(&format!("host {place} is healthy"), || self.is_healthy(place))
+        wait::until(&format!("host {place} is healthy"), || self.is_healthy(place))
     }
 
     /// Whether a host says that it is healthy.
@@ -187,34 +177,13 @@ impl Site {
 
     /// The leader, or a follower.
     pub(crate) fn member(&self, is_leader: bool) -> Result<usize> {
-        let begin = Instant::now();
-        while begin.elapsed() < PATIENCE {
+        wait::some("one member leads", || {
             let leads = (0..MEMBERS).map(|member| self.answers(member, "/role/leader"));
             let leads = leads.collect::<Result<Vec<bool>>>()?;
-            if leads.iter().filter(|leads| **leads).count() == 1 {
-                let found = leads.iter().position(|leads| *leads == is_leader);
-                return found.context("three members are there");
-            }
-            park_timeout(LOOK);
-        }
-        bail!("no leader was found")
+            let is_one = leads.iter().filter(|leads| **leads).count() == 1;
+            Ok(leads.iter().position(|leads| is_one && *leads == is_leader))
+        })
     }
-}
-
-/// Waits for a condition.
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begin = Instant::now();
-    while !is_so()? {
-        ensure!(begin.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
-        park_timeout(LOOK);
-    }
-    Ok(())
-}
-
-/// A program, also one that only root has in `PATH`.
-fn program(name: &str) -> Option<PathBuf> {
-    let of_root = Path::new("/usr/sbin").join(name);
-    tools::in_path(name).or_else(|| of_root.is_file().then_some(of_root))
 }
 
 fn generate(folder: &Path, data: &Path, balancers: usize, settings: &str) -> Result<()> {
@@ -227,7 +196,7 @@ fn generate(folder: &Path, data: &Path, balancers: usize, settings: &str) -> Res
     let members: Vec<String> = members.collect();
     let mut description = format!(
         "program: {}\nclients: [{}/32]\nmembers: [{}]\n{settings}\n",
-        tools::kvd()?.display(),
+        programs::kvd()?.display(),
         Network::address(CLIENTS),
         members.join(", ")
     );
@@ -242,7 +211,7 @@ fn generate(folder: &Path, data: &Path, balancers: usize, settings: &str) -> Res
         commands.push(&["tls", "init"]);
     }
     for words in commands {
-        let mut kvctl = Command::new(tools::kvctl()?);
+        let mut kvctl = programs::command(programs::kvctl()?);
         let written = kvctl.args(words).arg("--output").arg(folder).arg(&file).output()?;
         ensure!(written.status.success(), "{}", String::from_utf8_lossy(&written.stderr));
     }

@@ -2,12 +2,9 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-
-/// Time limit for an answer: longer than a server waits for a leader.
-const PATIENCE: Duration = Duration::from_secs(20);
+use kvd_kit::wait::{self, TIMEOUT};
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +28,12 @@ impl Answer {
 /// Sends a request to `url`, which is `http://host:port`, and waits for the whole answer.
 pub fn ask(url: &str, method: &str, path: &str, body: &str) -> anyhow::Result<Answer> {
     ask_with(url, method, path, &[], body)
+}
+
+/// Waits until the server at `url` listens and is healthy.
+pub fn wait_healthy(url: &str) -> anyhow::Result<()> {
+    let is_healthy = || Ok(ask(url, "GET", "/health", "").is_ok_and(|it| it.status == 200));
+    wait::until(&format!("{url} is healthy"), is_healthy)
 }
 
 /// The same with additional headers.
@@ -79,7 +82,7 @@ fn begin(
 ) -> anyhow::Result<Reading> {
     let address = url.strip_prefix("http://").context("an address that is no http://")?;
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let length = body.len();
     let more: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     write!(

@@ -1,21 +1,23 @@
-//! Shared code of the system tests: members as processes, and scripts to run on them.
+//! Code that several tiers of the system tests share. `kvd-kit` starts the members; this library talks to them.
 //!
-//! - [`tools`]: finds the programs to compare with, and skips tests without them.
-//! - [`cluster`]: members as real processes, started, killed, paused and watched.
 //! - [`fault`]: causes faults of members, and checks that no write was lost.
-//! - [`http`]: plain HTTP, like a browser.
-//! - [`kube`]: a client like Kubernetes' apiserver, and a judge of the guarantees it relies on.
 //! - [`operator`]: right and wrong steps of an operator while clients work.
-//! - [`pki`]: certificates as kubeadm makes them.
 //! - [`script`]: transcripts of the etcd API, replayed on kvd or on a real etcd.
+//! - [`etcdctl`], [`etcd_client`]: other clients, against kvd or a real etcd.
+//! - [`manual`]: runs the commands in the manual's pages.
+//! - [`auth`], [`pki`], [`snapshot`], [`traces`], [`http`], [`process`]: set-ups and calls that many tests need.
 //!
-//! `README.md` says how to run them.
+//! `README.md` says how to run the tests.
 
-pub mod cluster;
+pub mod auth;
+pub mod etcd_client;
+pub mod etcdctl;
 pub mod fault;
 pub mod http;
-pub mod kube;
+pub mod manual;
 pub mod operator;
 pub mod pki;
+pub mod process;
 pub mod script;
-pub mod tools;
+pub mod snapshot;
+pub mod traces;

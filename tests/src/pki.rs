@@ -1,6 +1,8 @@
 //! Certificates for members and clients, made by OpenSSL as kubeadm makes them: RSA keys, clients with nothing but a
 //! common name.
 
+mod encrypted;
+
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +10,8 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use kvd_client::{Options, Tls};
 use tempfile::TempDir;
+
+pub use self::encrypted::Encrypted;
 
 /// The name of the client's files.
 pub const CLIENT: &str = "healthcheck-client";
@@ -118,7 +122,10 @@ impl Pki {
 
     /// Runs OpenSSL in the folder.
     fn openssl(&self, arguments: &[&str]) -> anyhow::Result<()> {
-        let done = Command::new("openssl").args(arguments).current_dir(self.folder()).output();
+        let done = Command::new(kvd_kit::programs::find("openssl")?)
+            .args(arguments)
+            .current_dir(self.folder())
+            .output();
         let done = done.context("running openssl")?;
         let errors = String::from_utf8_lossy(&done.stderr);
         ensure!(done.status.success(), "openssl {arguments:?}: {errors}");

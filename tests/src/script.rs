@@ -75,6 +75,7 @@
 //!
 //! A command tagged `[kvd]` would harm a real etcd and is not sent to it.
 
+pub mod batch;
 mod lease;
 mod members;
 mod print;
@@ -88,16 +89,15 @@ mod word;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
-use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait::TIMEOUT;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::cluster::process::{Cluster, Program};
 
 use self::print::Printer;
 use self::request::Arguments;
@@ -108,9 +108,6 @@ const HARMLESS: [&str; 1] = [
     // Scripts add members that are never started.
     "this member does not answer",
 ];
-
-/// Time limit for everything that a script waits for; only a failing script reaches it.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Runs one script against its own server.
 pub struct Runner {
@@ -140,7 +137,7 @@ impl Runner {
         }
         all.retain(|flag| !flags.iter().any(|given| name_of(given) == name_of(flag)));
         all.extend_from_slice(flags);
-        let cluster = Cluster::start(program, 1, &all)?;
+        let cluster = Cluster::start_in_memory(program, 1, &all)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let channel = connect(&runtime, &cluster)?;
         let printer = Printer::default();
@@ -364,7 +361,7 @@ fn patiently<T>(
     what: &str,
     waiting: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
-    let waited = runtime.block_on(async { tokio::time::timeout(PATIENCE, waiting).await });
+    let waited = runtime.block_on(async { tokio::time::timeout(TIMEOUT, waiting).await });
     waited.unwrap_or_else(|_| Err(format!("waited too long for {what}")))
 }
 

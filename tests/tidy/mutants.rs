@@ -51,19 +51,18 @@ fn each_mutant_is_in_the_code() {
     assert!(gone.is_empty(), "these mutants are not in the code: {gone:?}");
 }
 
-/// The lines of a manifest that enable the feature. Only a line that defines it is allowed, and only where `may_define`
-/// is set: never a default feature, nor a feature of a dependency.
+/// The lines of a manifest that enable the feature. Where `may_define` is set, a line may define it or enable it for
+/// tests. It is never a default feature, nor a feature of a normal dependency.
 fn enabled(manifest: &str, may_define: bool) -> impl Iterator<Item = &str> {
-    let mut in_features = false;
+    let mut section = "";
     manifest.lines().filter(move |line| {
         if line.starts_with('[') {
-            in_features = *line == "[features]";
+            section = line;
         }
         let names_it = line.contains("mutants") && !line.starts_with('#');
-        let defines = in_features && line.starts_with("mutants = [");
-        // The simulator's test, which cargo skips without the feature.
-        let of_a_test = matches!(*line, "name = \"mutants\"" | "required-features = [\"mutants\"]");
-        names_it && !(may_define && (defines || of_a_test))
+        let defines = section == "[features]" && line.starts_with("mutants = [");
+        names_it
+            && !(may_define && (defines || ["[dev-dependencies]", "[[test]]"].contains(&section)))
     })
 }
 
@@ -76,4 +75,6 @@ fn manifests_are_searched() {
     assert_eq!(found(enables, true), 2);
     let depends = "[dependencies]\nkvd = { workspace = true, features = [\"mutants\"] }\n";
     assert_eq!((found(depends, true), found(depends, false)), (1, 1));
+    let for_tests = depends.replace("[dep", "[dev-dep");
+    assert_eq!((found(&for_tests, true), found(&for_tests, false)), (0, 1));
 }

@@ -303,18 +303,18 @@ mod tests {
         assert!(Kind::Uint.complaint("+5").is_some() && Kind::Int.complaint("+5").is_none());
     }
 
-    /// `UPDATE_DOCS=1 cargo test -p kvd-config flags` updates the file.
+    /// `KVD_RECORD=1 cargo test -p kvd-config flags` updates the file.
     #[test]
     fn the_docs_are_not_stale() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/flags.md");
-        if std::env::var_os("UPDATE_DOCS").is_some() {
+        if kvd_kit::settings::is_recording() {
             std::fs::write(path, markdown()).unwrap();
         }
         let written = std::fs::read_to_string(path).unwrap_or_default();
         assert_eq!(
             written,
             markdown(),
-            "stale; UPDATE_DOCS=1 cargo test -p kvd-config flags writes it"
+            "stale; KVD_RECORD=1 cargo test -p kvd-config flags writes it"
         );
     }
 

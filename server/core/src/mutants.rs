@@ -1,9 +1,9 @@
 //! Deliberate faults, one active at a time, that show whether the tests find them. No release contains them: they exist
-//! only with the feature `mutants`, which only the simulator enables, and do nothing until one is selected.
+//! only with the feature `mutants`, which only the simulator's tests enable, and do nothing until one is selected.
 //!
 //! Each is a mistake that a developer could make, or has made. Its place in the product has one condition, [`active`],
-//! which is a constant without the feature. The simulator finds each within a thousand seeds, except those that its test
-//! `mutants` lists together with the tests that find them; CI runs it. If the simulator misses one, improve the
+//! which is a constant without the feature. The simulator finds each within a thousand seeds, or by a scene that
+//! is listed with it; the gate checks that. If the simulator misses one, improve the
 //! simulator before anything else.
 
 /// Defines each mutant once, so that the enum, the list of all and the names always agree.

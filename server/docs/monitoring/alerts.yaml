@@ -1,5 +1,5 @@
 # Alerting rules for Prometheus. Most use metrics that etcd has too, so they also work for etcd.
-# alerts_test.yaml has a case for each alert; tests/compat/prometheus.rs runs them with a real Prometheus.
+# alerts_test.yaml has a case for each alert; tests/peers/prometheus.rs runs them with a real Prometheus.
 groups:
   - name: kvd
     rules:

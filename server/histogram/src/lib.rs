@@ -3,8 +3,8 @@
 //! When the first histogram is created, that library computes 26 MB of tables, for every possible precision, and each
 //! member keeps them forever: more than everything else in an idle member. openraft only counts batch sizes, and
 //! reports them only in a build that kvd does not use. This crate implements the part of the interface that openraft
-//! uses, with a bucket for each power of two. It can be removed once the library creates only the tables that are
-//! needed.
+//! uses, with a bucket for each power of two. It can be removed with openraft 0.10.2, which creates no histograms
+//! without its feature `runtime-stats`.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -325,15 +325,6 @@ mod tests {
         assert_eq!(run(&["--endpoints".to_owned()]), ExitCode::from(2));
     }
 
-    /// The demo uses only etcd's flags and services, so it must also pass with a real etcd:
-    /// `KVD_ETCD=/usr/bin cargo test -p kvd demo`.
-    #[tokio::test]
-    async fn the_demo_holds_on_a_real_etcd() {
-        let Some(program) = local_cluster::tests::real_etcd() else { return };
-        let shown = Box::pin(show(&program)).await;
-        assert_eq!(shown, Ok(()));
-    }
-
     #[tokio::test]
     async fn a_program_that_is_no_server_fails_in_the_first_step() {
         let error = Box::pin(show(Path::new("/bin/false"))).await.unwrap_err();

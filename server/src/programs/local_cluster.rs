@@ -132,21 +132,8 @@ pub(crate) async fn leader(members: &[Member]) -> Option<usize> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use std::path::PathBuf;
-
+mod tests {
     use super::*;
-
-    /// The real etcd in the folder that `KVD_ETCD` names. If there is none, the caller's test is skipped, or fails with
-    /// `KVD_REQUIRE_ALL`.
-    pub(crate) fn real_etcd() -> Option<PathBuf> {
-        let found = std::env::var_os("KVD_ETCD").map(|folder| PathBuf::from(folder).join("etcd"));
-        if found.is_none() {
-            assert!(std::env::var_os("KVD_REQUIRE_ALL").is_none(), "KVD_ETCD names no etcd");
-            eprintln!("SKIPPED: KVD_ETCD names no etcd");
-        }
-        found
-    }
 
     #[test]
     fn a_folder_remembers_its_addresses_and_its_size() {
@@ -158,10 +145,9 @@ pub(crate) mod tests {
         assert!(ports(folder.path(), 2).is_err());
     }
 
-    /// `KVD_ETCD=/usr/bin cargo test -p kvd local_cluster`.
     #[tokio::test]
-    async fn a_cluster_of_a_real_etcd_is_found_again_in_its_folder() {
-        let Some(program) = real_etcd() else { return };
+    async fn a_cluster_is_found_again_in_its_folder() {
+        let program = kvd_kit::programs::kvd().unwrap();
         let folder = tempfile::tempdir().unwrap();
         for is_first in [true, false] {
             let mut members = start(&program, 3, folder.path(), false, |_, _| {}).unwrap();

@@ -199,6 +199,8 @@ fn start_member(
     let (config, failed) = (config.clone(), shared.fatal.clone());
     let (started, node) = oneshot::channel();
     std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
+        // One thread is a condition of safety: consensus must not run between a replication task's check of its
+        // leadership and its read of the commit index. Otherwise a follower could apply a replaced entry.
         let result = runtime::Builder::new_current_thread()
             .enable_all()
             .build()

@@ -5,7 +5,8 @@
 //! `cargo run --release -p kvd-check --example million`
 #![expect(clippy::print_stdout, reason = "it prints figures")]
 
-#[path = "../tests/common/mod.rs"]
+#[path = "../tests/check/common/mod.rs"]
+#[allow(dead_code, reason = "the example uses only a part")]
 mod common;
 
 use std::process::ExitCode;

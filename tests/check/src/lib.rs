@@ -46,7 +46,7 @@
 //!
 //! - `cargo test -p kvd-check`: planted violations (`tests/planted`), each reported as its kind; ten thousand correct
 //!   generated histories without a report; the search compared with the certificate.
-//! - `KVD_SEEDS=100000` checks more histories, `KVD_SEED=7` prints one.
+//! - `KVD_RUNS=100000` checks more histories, `KVD_SEED=7` prints one.
 //! - `cargo run --release -p kvd-check --example million` prints how long a million operations take.
 //!
 //! # Rules for workloads

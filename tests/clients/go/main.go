@@ -1,5 +1,5 @@
 // A service that uses etcd's own Go client. What it does and prints is described in
-// tests/compat/clients.rs, as for the clients in other languages beside this folder.
+// tests/peers/clients.rs, as for the clients in other languages beside this folder.
 //
 // All releases of the client are built from this file. Release 3.4 has other import paths, which
 // tests/get-clients inserts.

@@ -23,7 +23,7 @@ import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * A service that uses jetcd. What it does and prints is described in tests/compat/clients.rs, as
+ * A service that uses jetcd. What it does and prints is described in tests/peers/clients.rs, as
  * for the clients in other languages beside this folder.
  */
 public class Client {

@@ -1,5 +1,5 @@
 // A service that uses the npm package etcd3. What it does and prints is described in
-// tests/compat/clients.rs, as for the clients in other languages beside this folder.
+// tests/peers/clients.rs, as for the clients in other languages beside this folder.
 'use strict';
 
 const { once } = require('node:events');

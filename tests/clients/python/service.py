@@ -1,4 +1,4 @@
-"""Shared code of the Python services. tests/compat/clients.rs describes what the services of all
+"""Shared code of the Python services. tests/peers/clients.rs describes what the services of all
 languages do and print."""
 
 import queue

@@ -34,7 +34,7 @@ pub mod report;
 pub mod rights;
 pub mod run;
 
-/// Mutants that seeds do not find, with the scene (of the test `scenes`) that finds each.
+/// Mutants that seeds do not find, with the scene (of the test `sim`) that finds each.
 pub const FOUND_BY_SCENES: &[(&str, &str)] = &[
     ("ack-early", "disaster::an_acknowledged_write_outlives_a_blackout"),
     ("address-believed", "leader::one_that_is_to_move_is_reached_until_it_does"),

@@ -1,7 +1,6 @@
 //! The simulator finds each deliberate mistake that can be built into the server, within a thousand seeds or by a scene.
 //!
-//! `KVD_MUTANT=skip-fsync` looks for one only. `KVD_MUTANTS_ANEW=1` ignores the seeds below, searches from seed 0 on,
-//! and prints the rows of the list: `-- --nocapture` shows them.
+//! `KVD_ONLY=skip-fsync` looks for one only.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,8 +14,8 @@ use kvd_sim::batch::Runner;
 const SEEDS: usize = 1000;
 
 /// Mutants with the seed that last found each; it is tried first. Any change of the server or the simulator may change
-/// these seeds, which makes this test slower until the list is updated:
-/// `KVD_MUTANTS_ANEW=1 cargo test --profile sim -p kvd-sim --features mutants --test mutants -- --nocapture`.
+/// these seeds, which makes this test slower until the list is updated.
+/// `cargo peers every_mutant_is_found -- --nocapture` prints the rows that have changed.
 const FOUND_BY: &[(&str, u64)] = &[
     ("answer-before-visible", 3),
     ("answers-not-loaded", 0),
@@ -67,18 +66,14 @@ const FOUND_BY: &[(&str, u64)] = &[
 
 #[test]
 fn every_mutant_is_found() {
-    let wanted = std::env::var("KVD_MUTANT").ok();
-    let is_listed = |wanted: &String| Mutant::ALL.iter().any(|mutant| mutant.name() == wanted);
-    assert!(wanted.as_ref().is_none_or(is_listed), "{wanted:?} is no mutant");
-    let anew = std::env::var_os("KVD_MUTANTS_ANEW").is_some();
-    let found_before = FOUND_BY.iter().map(|(mutant, seed)| (*mutant, (!anew).then_some(*seed)));
-    let rows: Vec<(&str, Option<u64>)> = found_before
-        .filter(|(mutant, _)| wanted.as_deref().is_none_or(|wanted| wanted == *mutant))
-        .collect();
+    let wanted = kvd_kit::settings::only();
+    let mut rows = FOUND_BY.to_vec();
+    rows.retain(|(mutant, _)| wanted.as_deref().is_none_or(|wanted| mutant.contains(wanted)));
+    assert!(!rows.is_empty(), "no mutant has {wanted:?} in its name");
     let found = in_parallel(&rows, |(mutant, known)| find(mutant, *known));
     for ((mutant, known), found) in rows.iter().zip(&found) {
         match found {
-            Some(seed) if found != known => eprintln!("    (\"{mutant}\", {seed}),"),
+            Some(seed) if seed != known => eprintln!("    (\"{mutant}\", {seed}),"),
             Some(_) => {}
             None => eprintln!("{mutant} lives on after {SEEDS} seeds"),
         }
@@ -102,10 +97,10 @@ fn every_mutant_is_found() {
 }
 
 /// Searches for a mutant, first with the known seed; returns the seed that finds it.
-fn find(mutant: &str, known: Option<u64>) -> Option<u64> {
+fn find(mutant: &str, known: u64) -> Option<u64> {
     let program = env!("CARGO_BIN_EXE_kvd-sim").into();
     let runner = Runner { program, mutant: Some(mutant.to_owned()) };
-    known.into_iter().chain(0..).take(SEEDS).find(|seed| runner.run(*seed).is_err())
+    [known].into_iter().chain(0..).take(SEEDS).find(|seed| runner.run(*seed).is_err())
 }
 
 /// Calls `each` for all items, with one call per processor at a time; returns the results in their order.

@@ -5,19 +5,17 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb::kv_client::KvClient;
 use kvd_client::proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse,
 };
 use kvd_client::proto::mvccpb::KeyValue;
 use kvd_client::{Client, Options, prefix_end};
+use kvd_kit::wait::{self, TIMEOUT};
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
-
-/// Time limit for one call, and for a cluster to agree.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A client with blocking calls. Its connections live on a separate thread. If one breaks between two calls, the next
 /// call already knows that, so it does not end with an unknown outcome.
@@ -38,9 +36,9 @@ impl Caller {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let guard = runtime.enter();
         let endpoints = options.endpoints.clone();
-        options.request_timeout = PATIENCE;
+        options.request_timeout = TIMEOUT;
         // The test judges the members, not how soon a client leaves a slow one.
-        options.silence_timeout = PATIENCE;
+        options.silence_timeout = TIMEOUT;
         let client = Client::lazy(options)?;
         drop(guard);
         Ok(Self { runtime, client, endpoints })
@@ -54,10 +52,11 @@ impl Caller {
     /// Writes one key, and repeats that while the outcome is unknown; returns the revision.
     pub fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> anyhow::Result<i64> {
         let value = value.into();
+        let begun = Instant::now();
         loop {
             let (key, value) = (key.to_owned(), value.clone());
             match self.run(|client| async move { client.put(key, value).await }) {
-                Err(error) if error.outcome_is_unknown() => {}
+                Err(error) if error.outcome_is_unknown() && begun.elapsed() < TIMEOUT => {}
                 reply => return Ok(reply?.header.context("an answer has a header")?.revision),
             }
         }
@@ -71,22 +70,18 @@ impl Caller {
 
     /// The status of the member at this endpoint.
     pub fn status(&self, endpoint: &str) -> anyhow::Result<StatusResponse> {
-        let client = self.client.with_timeout(Duration::from_secs(3));
-        Ok(self.runtime.block_on(client.status(endpoint))?)
+        Ok(self.runtime.block_on(self.client.status(endpoint))?)
     }
 
     /// The index of the leader's endpoint, once there is a leader.
     pub fn leader(&self) -> anyhow::Result<usize> {
-        let deadline = Instant::now() + PATIENCE;
-        while Instant::now() < deadline {
-            for (at, endpoint) in self.endpoints.iter().enumerate() {
-                let Ok(status) = self.status(endpoint) else { continue };
-                if status.header.is_some_and(|header| header.member_id == status.leader) {
-                    return Ok(at);
-                }
-            }
-        }
-        bail!("nobody leads")
+        // A member that is down or frozen must not hold up the search; one that is only slow is asked again.
+        let client = self.client.with_timeout(Duration::from_millis(500));
+        let leads = |endpoint: &String| {
+            let status = self.runtime.block_on(client.status(endpoint));
+            status.is_ok_and(|it| it.header.is_some_and(|header| header.member_id == it.leader))
+        };
+        wait::some("a member leads", || Ok(self.endpoints.iter().position(leads)))
     }
 
     /// All keys with this prefix at one revision of the member at `endpoint`, and the revision.
@@ -184,7 +179,7 @@ impl Caller {
         send: impl FnOnce(KvClient<Channel>, Request<Q>) -> F,
     ) -> Result<A, Status> {
         let mut request = Request::new(request);
-        request.set_timeout(PATIENCE);
+        request.set_timeout(TIMEOUT);
         self.runtime.block_on(async {
             let alone = self
                 .client

@@ -10,13 +10,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
 use kvd_client::{Client, Error, Options};
+use kvd_kit::wait::TIMEOUT;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
 use super::ledger::{Fate, Ledger};
 
-/// How long a cluster may acknowledge nothing before the test fails.
-const PATIENCE: Duration = Duration::from_secs(40);
 /// Timeout of a write, so that the writers end soon.
 const ONE_WRITE: Duration = Duration::from_secs(3);
 /// Writes of a writer between two reads.
@@ -81,7 +80,7 @@ impl Load {
 
     /// Waits until this many more writes are acknowledged.
     pub fn wait_acknowledged(&self, more: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut progress = self.shared.lock();
         let goal = progress.acknowledged + more;
         while progress.acknowledged < goal {

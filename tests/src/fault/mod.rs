@@ -3,44 +3,30 @@
 //! - [`caller`]: the API as blocking calls, for tests that cause faults.
 //! - [`load`]: writers that continue through all faults.
 //! - [`ledger`]: the outcome of each write, and whether a store agrees with it.
-//! - [`disk`]: a separate file system, whose power can be cut and which can be filled.
-//! - [`memory`]: a limit on the memory of a process.
 //! - [`refusal`]: a start that must end with one clear line.
+//! - [`bulk`], [`lease`], [`metrics`]: calls for many keys, for leases and for metrics.
+//! - [`rolling`]: orderly restarts under writers that never retry.
 
+pub mod bulk;
 pub mod caller;
-pub mod disk;
+pub mod lease;
 pub mod ledger;
 pub mod load;
-pub mod memory;
+pub mod metrics;
 pub mod refusal;
+pub mod rolling;
 
-use std::env;
-
-use crate::tools;
-
-/// A number from the environment.
-pub fn number(name: &str, default: u64) -> u64 {
-    env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
+/// Flags with which a leader keeps its leadership while syncs stall for 3 s. They raise the shortest lease to 8 s.
+pub fn steady() -> Vec<String> {
+    vec!["--election-timeout=5000".to_owned()]
 }
 
-/// The seed for this run's random choices: `KVD_SEED`, or else from the process id. It is printed, so that a failure
-/// can be repeated.
-pub fn seed(test: &str) -> u64 {
-    let seed = number("KVD_SEED", u64::from(std::process::id()));
-    eprintln!("{test}: KVD_SEED={seed}");
-    seed
+/// Flags with which members serve clients as on a large machine.
+pub fn many_threads() -> Vec<String> {
+    vec!["--client-threads=3".to_owned()]
 }
 
-/// Whether this process may mount and set limits, and has all these programs. Prints what is missing, and fails with
-/// `KVD_REQUIRE_ALL=1`.
-pub fn has_means(test: &str, programs: &[&str]) -> bool {
-    if !rustix::process::geteuid().is_root() {
-        tools::skip(test, "it needs root");
-        return false;
-    }
-    if let Some(missing) = programs.iter().find(|name| tools::in_path(name).is_none()) {
-        tools::skip(test, &format!("{missing} is missing"));
-        return false;
-    }
-    true
+/// Flags with which a member's log keeps only a few entries.
+pub fn short_log() -> Vec<String> {
+    ["--snapshot-count=10", "--snapshot-catchup-entries=5"].map(str::to_owned).into()
 }

@@ -4,9 +4,10 @@ use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use kvd_check::FinalRead;
+use kvd_kit::wait::TIMEOUT;
 
 use super::convert;
-use super::site::{PATIENCE, Site};
+use super::site::Site;
 
 /// Reads all members after the clients have stopped, and judges the whole history.
 pub(super) fn judge(site: &Site) -> anyhow::Result<()> {
@@ -26,7 +27,7 @@ pub(super) fn judge(site: &Site) -> anyhow::Result<()> {
             return Ok(());
         }
         site.load.history.ensure_true()?;
-        ensure!(begun.elapsed() < PATIENCE, "witnesses or members do not come to one revision");
+        ensure!(begun.elapsed() < TIMEOUT, "witnesses or members do not come to one revision");
     }
 }
 

@@ -4,12 +4,13 @@ use std::fmt::Write as _;
 use std::time::Instant;
 
 use anyhow::{Context as _, anyhow, ensure};
+use kvd_kit::cluster::Program;
+use kvd_kit::settings;
 
 use super::plan::{Kind, Plan};
 use super::report::Taken;
 use super::site::Site;
 use super::{judge, steps};
-use crate::cluster::process::Program;
 
 /// Lines of each member's log that a failure shows.
 const TAIL_LINES: usize = 12;
@@ -32,6 +33,15 @@ pub struct Orders {
     pub steps: u64,
     /// Only kinds with one of these texts in their names, if there are any.
     pub only: Vec<String>,
+}
+
+impl Orders {
+    /// Orders for this many steps, of the kinds that `KVD_ONLY` names; `;` separates several names.
+    pub fn new(seed: u64, steps: u64) -> Self {
+        let only = settings::only().unwrap_or_default();
+        let only = only.split(';').filter(|text| !text.is_empty()).map(str::to_owned).collect();
+        Self { seed, steps, only }
+    }
 }
 
 /// Takes all steps, and judges the answers to clients.

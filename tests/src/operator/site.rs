@@ -1,21 +1,17 @@
 //! The cluster as its operator knows it: its members, their processes, and whether they work.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 use kvd_check::Request;
+use kvd_kit::cluster::{Cluster, Member, Program};
+use kvd_kit::wait::{self, TIMEOUT};
 
 use super::flags;
 use super::load::Load;
 use super::plan::Step;
-use crate::cluster::process::{Cluster, Member, Program};
 use crate::fault::caller::Caller;
 
-/// If a process neither serves nor ends within this time, it counts as silent; a cluster without an answer counts as
-/// down.
-pub const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause between two checks while waiting.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Text of a crashed process; it is not a valid reason for an operator.
 const PANIC: &str = "panic";
 /// Number of writes that show that the cluster works.
@@ -121,18 +117,7 @@ impl Site {
         what: &str,
         mut look: impl FnMut() -> anyhow::Result<Option<T>>,
     ) -> anyhow::Result<T> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let found = look();
-            if let Ok(Some(found)) = found {
-                return Ok(found);
-            }
-            if Instant::now() >= deadline {
-                let why = found.err().map(|error| format!(": {error:#}")).unwrap_or_default();
-                bail!("not within {PATIENCE:?}: {what}{why}");
-            }
-            self.load.pause(LOOK_EVERY);
-        }
+        wait::ok(what, || look()?.context("not yet"))
     }
 
     /// Waits until a process that was started serves.
@@ -157,7 +142,7 @@ impl Site {
             (true, None) => bail!("{name} ended without a reason"),
             // The reason may be in its log, but an operator who waits for it does not see that.
             (false, warned) => bail!(
-                "silence: {name} neither serves nor ended in {PATIENCE:?}; it warned: {}",
+                "silence: {name} neither serves nor ended in {TIMEOUT:?}; it warned: {}",
                 warned.unwrap_or_default()
             ),
         }
@@ -187,7 +172,7 @@ impl Site {
             ensure!(!member.has_ended(), "{} has ended: {:?}", member.name(), reason(member));
             answers?;
         }
-        self.load.pulse.wait(SOME_WRITES, PATIENCE)?;
+        self.load.pulse.wait(SOME_WRITES, TIMEOUT)?;
         self.load.history.ensure_true()
     }
 

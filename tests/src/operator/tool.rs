@@ -4,20 +4,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-
-use crate::tools;
+use kvd_kit::programs::{self, Etcd};
 
 /// Time limit for a tool, in seconds.
 const SECONDS_MAX: &str = "60";
 
 /// Runs kvctl, which must succeed; returns its output.
 pub(super) fn kvctl(words: &[&str]) -> anyhow::Result<String> {
-    run(&tools::kvctl()?, words)
+    run(&programs::kvctl()?, words)
 }
 
 /// The tool for snapshots of this kind of cluster.
 pub(super) fn of_snapshots(is_etcd: bool) -> anyhow::Result<PathBuf> {
-    if is_etcd { tools::etcd("etcdctl").context("no etcdctl") } else { tools::kvctl() }
+    if is_etcd { Etcd::V3_5.program("etcdctl") } else { programs::kvctl() }
 }
 
 /// Runs a tool, which must succeed; returns its output.

@@ -16,9 +16,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-
-use crate::cluster::process::Program;
-use crate::tools::ETCD_VERSION;
+use kvd_kit::cluster::Program;
+use kvd_kit::programs::Etcd;
 
 use super::Runner;
 
@@ -48,7 +47,7 @@ impl Transcript {
         let name = path.strip_prefix(folder).unwrap_or(&path).display().to_string();
         let text = fs::read_to_string(&path).with_context(|| name.clone())?;
         let header: Vec<&str> = text.lines().take_while(|line| line.starts_with('#')).collect();
-        let recorded = format!("# recorded from etcd {ETCD_VERSION}");
+        let recorded = format!("# recorded from etcd {}", Etcd::V3_5.version());
         ensure!(
             header.len() > 1 && header[1..].contains(&recorded.as_str()),
             "{name} does not open with what it shows and `{recorded}`"

@@ -73,7 +73,7 @@ pub(crate) enum WriteError {
     NotAppended,
     /// The write may have happened, or may still happen.
     Unknown,
-    /// This member is stopping.
+    /// This member is stopping. The write may have happened: openraft also reports this for appended entries.
     Stopped,
 }
 

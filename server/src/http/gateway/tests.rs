@@ -1,4 +1,4 @@
-//! Calls that fail halfway, and messages that arrive in pieces. `tests/compat/http.rs` compares the rest with a real
+//! Calls that fail halfway, and messages that arrive in pieces. `tests/peers/http.rs` compares the rest with a real
 //! etcd.
 
 use axum::routing::post;

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Context as _;
+use kvd_kit::wait::TIMEOUT;
 
 use super::members::newcomer;
-use crate::operator::flags;
 use crate::operator::history::Survivor;
 use crate::operator::plan::{SIZES, Step};
-use crate::operator::site::{Ended, PATIENCE, SOME_WRITES, Site};
-use crate::operator::tool;
+use crate::operator::site::{Ended, SOME_WRITES, Site};
+use crate::operator::{flags, tool};
 
 const FORCE: &str = "--force-new-cluster";
 /// kvctl's default for `--bump-revision`.
@@ -41,7 +41,7 @@ pub(super) fn force(site: &mut Site, step: &Step, at_once: bool) -> anyhow::Resu
     drop(closed);
     site.look_around(&[survivor])?;
     site.load.watch(survivor as u64, &site.endpoints()[0]);
-    site.load.pulse.wait(SOME_WRITES, PATIENCE).context("alone")?;
+    site.load.pulse.wait(SOME_WRITES, TIMEOUT).context("alone")?;
     flags::remove(site.cluster.member(survivor).arguments_mut(), &FORCE[2..]);
     site.stop(survivor)?;
     site.start_again(survivor).context("without the flag")?;
@@ -92,7 +92,7 @@ pub(super) fn restore(site: &mut Site, step: &Step, is_raised: bool) -> anyhow::
     })
     .or_else(|error| site.load.history.ensure_true().and(Err(error)))?;
     // These writes are lost.
-    site.load.pulse.wait(SOME_WRITES, PATIENCE)?;
+    site.load.pulse.wait(SOME_WRITES, TIMEOUT)?;
     let members: Vec<usize> = site.seats.iter().map(|seat| seat.at).collect();
     for at in &members {
         site.cluster.member(*at).kill()?;

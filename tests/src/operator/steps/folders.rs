@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use kvd_kit::wait::TIMEOUT;
 
 use super::members::start;
 use crate::operator::flags;
 use crate::operator::plan::Step;
-use crate::operator::site::{Ended, PATIENCE, Site};
+use crate::operator::site::{Ended, Site};
 
 /// Writes between a copy of a folder and its use.
 const WRITES_BETWEEN: u64 = 100;
@@ -50,7 +51,7 @@ pub(super) fn start_copy(site: &mut Site, step: &Step) -> anyhow::Result<Ended> 
     let refusal = site.must_speak(at)?;
     if refusal.is_none() {
         site.probe(at)?;
-        site.load.pulse.wait(WRITES_BETWEEN, PATIENCE).context("while a copy runs")?;
+        site.load.pulse.wait(WRITES_BETWEEN, TIMEOUT).context("while a copy runs")?;
         site.probe(at)?;
     }
     site.cluster.member(at).kill()?;
@@ -65,7 +66,7 @@ pub(super) fn old_copy(site: &mut Site, step: &Step) -> anyhow::Result<Ended> {
     site.stop(at)?;
     copy(&folder, &old, false)?;
     site.start_again(at)?;
-    site.load.pulse.wait(WRITES_BETWEEN, PATIENCE)?;
+    site.load.pulse.wait(WRITES_BETWEEN, TIMEOUT)?;
     site.stop(at)?;
     fs::rename(&folder, &newest)?;
     fs::rename(&old, &folder)?;

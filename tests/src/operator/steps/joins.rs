@@ -1,13 +1,12 @@
 //! Starts with wrong flags, and then with the right ones on the same folder.
 
 use anyhow::Context as _;
+use kvd_kit::cluster::{Cluster, Program};
 
 use super::members::{add, dismiss, start, take_in};
-use crate::cluster::process::{Cluster, Program};
 use crate::operator::flags;
 use crate::operator::plan::{Kind, Step};
 use crate::operator::site::{Ended, Site};
-use crate::tools;
 
 /// A new member is started with wrong flags, then with the right ones; an old one is removed.
 pub(super) fn join(site: &mut Site, step: &Step) -> anyhow::Result<Ended> {
@@ -64,7 +63,7 @@ pub(super) fn restart(site: &mut Site, step: &Step) -> anyhow::Result<Ended> {
 }
 
 fn program(site: &Site) -> anyhow::Result<Program> {
-    if site.is_etcd { Ok(Program::Etcd(tools::recorded_etcd()?)) } else { Program::kvd() }
+    if site.is_etcd { Program::etcd() } else { Program::kvd() }
 }
 
 fn founders(cluster: &Cluster) -> String {

@@ -4,12 +4,11 @@ use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb as pb;
 use kvd_client::proto::members::Part;
 use kvd_client::{Error, EtcdError};
+use kvd_kit::cluster::Place;
 
-use crate::cluster::process::Place;
-use crate::operator::flags;
 use crate::operator::plan::{SIZES, Step};
 use crate::operator::site::{Ended, Seat, Site, reason};
-use crate::operator::tool;
+use crate::operator::{flags, tool};
 
 /// Adds a member, then removes an old one.
 pub(super) fn replace(site: &mut Site, step: &Step) -> anyhow::Result<Ended> {

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use kvd_kit::wait::TIMEOUT;
 
 use crate::operator::plan::Step;
-use crate::operator::site::{Ended, PATIENCE, SOME_WRITES, Site};
+use crate::operator::site::{Ended, SOME_WRITES, Site};
 
 /// Kills a member, and restarts it once writes continue.
 pub(super) fn kill(site: &mut Site, step: &Step) -> anyhow::Result<Ended> {
     let at = site.seats[site.chosen(step)?[0]].at;
     site.cluster.member(at).kill()?;
-    site.load.pulse.wait(SOME_WRITES, PATIENCE).context("after the kill")?;
+    site.load.pulse.wait(SOME_WRITES, TIMEOUT).context("after the kill")?;
     site.start_again(at)?;
     Ok(Ended::Done)
 }
@@ -26,7 +27,7 @@ pub(super) fn freeze(site: &mut Site, step: &Step, count: usize) -> anyhow::Resu
     // Shorter or longer than an election.
     let goes_on = frozen.len() * 2 < site.seats.len();
     let waited = if goes_on {
-        site.load.pulse.wait(SOME_WRITES, PATIENCE).context("while some stand still")
+        site.load.pulse.wait(SOME_WRITES, TIMEOUT).context("while some stand still")
     } else {
         site.load.pause(Duration::from_millis(300 + u64::from(step.choice) * 3));
         Ok(())

@@ -4,8 +4,9 @@ use anyhow::{Context as _, bail};
 use kvd_check::{DeleteRequest, KeyRange, Outcome, PutRequest, Request};
 use kvd_client::proto::etcdserverpb as pb;
 use kvd_client::proto::etcdserverpb::alarm_request::AlarmAction;
+use kvd_kit::wait::TIMEOUT;
 
-use crate::operator::site::{Ended, PATIENCE, SOME_WRITES, Site};
+use crate::operator::site::{Ended, SOME_WRITES, Site};
 
 /// Size of each value in bytes; a server accepts at most 1.5 MiB.
 const VALUE_BYTES: usize = 1_000_000;
@@ -36,7 +37,7 @@ pub(super) fn fill(site: &mut Site) -> anyhow::Result<Ended> {
         bail!("a full store refuses to compact: {compacted:?}");
     }
     disarm(site)?;
-    site.load.pulse.wait(SOME_WRITES, PATIENCE).context("after room was made")?;
+    site.load.pulse.wait(SOME_WRITES, TIMEOUT).context("after room was made")?;
     Ok(Ended::Refused(said))
 }
 

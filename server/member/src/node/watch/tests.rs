@@ -120,8 +120,7 @@ async fn story(seed: u64) {
 
 #[tokio::test]
 async fn every_watch_sees_each_of_its_events_once() {
-    let stories = std::env::var("KVD_STORIES").ok().and_then(|count| count.parse().ok());
-    for seed in 0..stories.unwrap_or(60) {
+    for seed in kvd_kit::settings::seeds(60) {
         let told = std::panic::AssertUnwindSafe(story(seed)).catch_unwind().await;
         assert!(told.is_ok(), "seed {seed}");
     }

@@ -1,0 +1,16 @@
+//! Tests of the state machine through its public interface.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+mod auth;
+mod bytes;
+mod common;
+mod damage;
+mod etcd_log;
+mod large;
+mod lease_memory;
+mod model;
+mod property;
+mod requests;
+mod script;
+mod snapshot;

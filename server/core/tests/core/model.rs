@@ -1,0 +1,59 @@
+//! Compares the core with a simple model of etcd's key-value store, written only from etcd's rules.
+//!
+//! Every answer, event, revision, read and hash must be the same, whatever compaction, checkpoints, crashes and open
+//! Views do meanwhile. A failure prints the shortest history that shows it, and how to repeat it. `KVD_RUNS` sets the
+//! number of histories.
+
+mod expect;
+mod hash;
+mod member;
+mod steps;
+mod store;
+mod txn;
+mod world;
+
+use std::cell::Cell;
+
+use kvd_kit::settings;
+use proptest::collection::vec;
+use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};
+
+use self::steps::step;
+use self::world::World;
+
+/// Number of histories in a run.
+const CASES: u32 = 400;
+
+/// Number of steps in a history.
+const STEPS: std::ops::Range<usize> = 1..260;
+
+/// Minimum number of commands that such a run commits: with fewer, most steps would have no effect.
+const COMMITTED_MIN: usize = 20_000;
+
+#[test]
+fn the_core_does_what_the_model_does() {
+    let cases = u32::try_from(settings::runs(CASES.into())).unwrap();
+    let seed = settings::seed();
+    let config =
+        Config { cases, max_shrink_iters: 4096, failure_persistence: None, ..Config::default() };
+    let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
+    let committed = Cell::new(0);
+    let outcome = TestRunner::new_with_rng(config, rng).run(&vec(step(), STEPS), |steps| {
+        let mut world = World::new();
+        let taken = steps.iter().try_for_each(|step| world.take(step));
+        taken.and_then(|()| world.finish()).map_err(TestCaseError::fail)?;
+        committed.set(committed.get() + world.commands());
+        Ok(())
+    });
+    match outcome {
+        Ok(()) => assert!(
+            cases < CASES || committed.get() >= COMMITTED_MIN,
+            "only {} commands in {cases} histories",
+            committed.get()
+        ),
+        Err(TestError::Fail(reason, _)) => {
+            panic!("{reason}")
+        }
+        Err(TestError::Abort(reason)) => panic!("{reason}"),
+    }
+}

@@ -1,0 +1,182 @@
+//! Snapshots as files, and as the first state of a new cluster, over random histories.
+//!
+//! To repeat a failure, use the seed that proptest prints: `cargo test -p kvd-core snapshot`.
+
+use std::sync::Arc;
+
+use kvd_bbolt::Db;
+use kvd_core::checkpoint::mem::MemStore;
+use kvd_core::checkpoint::{Checkpoint, CheckpointStore};
+use kvd_core::command::{Membership, RangeQuery};
+use kvd_core::event::KeyValue;
+use kvd_core::ids::{LeaseId, MemberId, Revision};
+use kvd_core::outcome::Rejection;
+use kvd_core::range::KeyRange;
+use kvd_core::snapshot::Piece;
+use kvd_core::snapshot::etcd::{Import, Imported, KEY, OWN, Packer};
+use kvd_core::snapshot::file::Plan;
+use kvd_core::snapshot::founding::Founding;
+use kvd_core::snapshot::proof::Proof;
+use kvd_core::state::{Options, State};
+use kvd_core::view::{Access, View};
+use proptest::prelude::*;
+
+use crate::common;
+
+/// Number of revisions to skip, if requested.
+const SKIPPED: i64 = 1_000_000;
+
+fn open(store: Arc<MemStore>) -> State {
+    State::open(store as Arc<dyn CheckpointStore>, Options::DEFAULT).expect("opens")
+}
+
+/// The state's file, read in pieces of this size.
+fn file(state: &State, piece_bytes: usize) -> Vec<u8> {
+    let mut plan = Plan::new(state.capture());
+    while plan.step(Access::Disk).expect("reads") {}
+    let mut stream = plan.finish().expect("is valid");
+    let size = usize::try_from(stream.size_bytes()).expect("is small");
+    let mut file = Vec::new();
+    while let Some(bytes) = stream.next_bytes(piece_bytes, Access::Disk).expect("reads") {
+        assert!(bytes.len() == piece_bytes || file.len() + bytes.len() == size);
+        file.extend_from_slice(&bytes);
+    }
+    assert_eq!(file.len(), size);
+    file
+}
+
+/// The state in the file, and its history as blocks. Without `own`, only etcd's buckets are read.
+fn read(file: &[u8], own: bool) -> (Imported, Vec<Piece>) {
+    let db = Db::open(file).expect("is a database");
+    db.check().expect("is intact");
+    let (mut import, mut packer, mut blocks) = (Import::default(), Packer::default(), Vec::new());
+    for bucket in db.root().buckets() {
+        let (name, bucket) = bucket.expect("reads");
+        if name == OWN && !own {
+            continue;
+        }
+        import.bucket(name.clone());
+        for entry in bucket.entries() {
+            let (key, value) = entry.expect("reads");
+            import.take(&key, &value).expect("is sound");
+            if name == KEY {
+                blocks.extend(packer.take(&key, &value).expect("is sound"));
+            }
+        }
+    }
+    blocks.extend(packer.finish());
+    (import.finish(false, b"secret").expect("is sound"), blocks)
+}
+
+/// The first checkpoint of a new cluster.
+fn founded(
+    state: &Imported,
+    history: Vec<Piece>,
+    members: &Membership,
+    skipped: i64,
+) -> Checkpoint {
+    let header = Piece::Header { meta: Box::new(state.meta.clone()), base: None };
+    let rows = state.rows.iter().cloned();
+    let rows = rows.map(|(table, id, row)| Piece::Row { table, id, row });
+    let pieces: Vec<Piece> = std::iter::once(header).chain(rows).chain(history).collect();
+    let (mut proof, mut founding) = (Proof::default(), Founding::default());
+    let mut stored = Vec::new();
+    for piece in pieces.into_iter().chain([Piece::End]) {
+        proof.take(&piece).expect("is a sound state");
+        stored.extend(founding.take(piece).expect("is sound"));
+    }
+    assert_eq!(proof.proved(), Some((state.meta.revision, state.keys)));
+    let (new, meta) = founding.finish(members.clone(), skipped).expect("had a header");
+    stored.extend(new);
+    let (mut rows, mut blocks) = (Vec::new(), Vec::new());
+    for piece in stored {
+        match piece {
+            Piece::Row { table, id, row } => rows.push((table, id, Some(row))),
+            Piece::Block { id, block } => blocks.push((id, block)),
+            other => panic!("{other:?} is not stored"),
+        }
+    }
+    Checkpoint { meta, blocks, rows, freed: Vec::new() }
+}
+
+fn keys(view: &View) -> Vec<KeyValue> {
+    let answer = view.range(&RangeQuery::latest(KeyRange::all()), Access::Disk);
+    answer.expect("reads").expect("is not refused").kvs
+}
+
+/// Leases and the number of their keys, without the index of the grant.
+fn leases(view: &View) -> Vec<(LeaseId, i64, usize)> {
+    let of = |(id, _)| {
+        let info = view.lease(id).expect("was listed");
+        (id, info.terms.ttl_seconds, info.keys.len())
+    };
+    view.leases().into_iter().map(of).collect()
+}
+
+/// One old member and one new one.
+fn members() -> Membership {
+    let ids = [MemberId(2), MemberId(9)];
+    Membership {
+        voters: vec![ids.into()],
+        nodes: ids.map(|id| (id, vec![format!("http://new-{id}")])).into(),
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
+
+    /// A file is as long as planned, whatever it contains and however it is read. A new cluster starts with everything
+    /// from the old one except its members, also if only etcd's buckets are left.
+    #[test]
+    fn another_cluster_begins_with_all_keys(
+        commands in proptest::collection::vec(common::command(), 1..60),
+        piece_bytes in 1_usize..9000,
+        skips in any::<bool>(),
+        own in any::<bool>(),
+    ) {
+        let mut state = open(Arc::default());
+        for entry in common::entries(commands) {
+            state.apply(&entry, false).expect("applies");
+        }
+        let old = state.publish();
+        let file = file(&state, piece_bytes);
+        let (imported, history) = read(&file, own);
+        prop_assert_eq!((imported.meta.revision, imported.keys), (old.revision(), old.count()));
+        prop_assert_eq!(imported.meta.compacted, old.compacted());
+
+        let skipped = if skips { SKIPPED } else { 0 };
+        let checkpoint = founded(&imported, history, &members(), skipped);
+        let store = Arc::new(MemStore::new());
+        store.commit(&checkpoint).expect("commits");
+        let mut state = open(store);
+        state.check().expect("holds");
+        let new = state.view();
+        prop_assert_eq!(keys(&old), keys(&new));
+        prop_assert_eq!(leases(&old), leases(&new));
+        prop_assert_eq!(new.revision(), Revision(old.revision().0 + skipped));
+        prop_assert!(new.at().index > old.at().index && new.at().term > old.at().term);
+        prop_assert_eq!(&new.membership().1, &members());
+        let present: Vec<_> = new.members().present.iter().collect();
+        prop_assert!(present.iter().all(|(_, member)| member.incarnation.is_none() && !member.is_learner));
+        let removed: &[u64] = if own { &[1, 3] } else { &[] };
+        prop_assert!(new.members().removed.iter().map(|id| id.0).eq(removed.iter().copied()));
+        prop_assert!(new.alarms().is_empty());
+        if !skips {
+            let from = old.compacted().map_or(2, |compacted| compacted.0.max(2));
+            for revision in from..=old.revision().0 {
+                let hash = |view: &View| view.hash_kv(revision, Access::Disk).expect("reads");
+                prop_assert_eq!(hash(&old), hash(&new), "at {}", revision);
+            }
+        }
+        if skips {
+            let past = RangeQuery { revision: Some(old.revision()), ..RangeQuery::latest(KeyRange::all()) };
+            let refused = new.range(&past, Access::Disk).expect("reads");
+            prop_assert!(matches!(refused, Err(Rejection::Compacted)), "{:?}", refused);
+        }
+        // The new cluster accepts further entries.
+        let next = common::log_id(new.at().index.0 + 1);
+        let blank = kvd_core::command::Entry { log_id: next, proposal: None, membership: None };
+        state.apply(&blank, false).expect("applies");
+        state.check().expect("holds");
+    }
+}

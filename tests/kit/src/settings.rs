@@ -1,0 +1,59 @@
+//! The environment variables that change a run of tests. `tests/README.md` lists them.
+//!
+//! A value that makes no sense ends the test, because a default in its place would pass for the run that was requested.
+
+use std::env;
+use std::ops::Range;
+
+/// `KVD_SEED`: the seed that the caller chose.
+pub fn chosen_seed() -> Option<u64> {
+    number("KVD_SEED")
+}
+
+/// The seed for a test's random choices: `KVD_SEED`, or else a new one. A failing test shows it.
+pub fn seed() -> u64 {
+    let seed = chosen_seed().unwrap_or_else(|| u64::from(std::process::id()));
+    eprintln!("repeat with KVD_SEED={seed}");
+    seed
+}
+
+/// `KVD_RUNS`: the number of seeds, rounds or cases that the caller chose.
+pub fn chosen_runs() -> Option<u64> {
+    let runs = number("KVD_RUNS");
+    assert_ne!(runs, Some(0), "KVD_RUNS=0 would test nothing");
+    runs
+}
+
+/// The number of seeds, rounds or cases of a test: `KVD_RUNS`, or else `usual`.
+pub fn runs(usual: u64) -> u64 {
+    chosen_runs().unwrap_or(usual)
+}
+
+/// The seeds of a test that tries `usual` seeds from 0 on. `KVD_SEED` alone selects one seed; with `KVD_RUNS`, it is
+/// the first.
+pub fn seeds(usual: u64) -> Range<u64> {
+    match chosen_seed() {
+        Some(first) => first..first.saturating_add(runs(1)),
+        None => 0..runs(usual),
+    }
+}
+
+/// `KVD_ONLY`: selects the transcripts, mutants or steps of a test that have this text in their names.
+pub fn only() -> Option<String> {
+    text("KVD_ONLY")
+}
+
+/// `KVD_RECORD=1`: a test writes its expected files and reports instead of comparing with them.
+pub fn is_recording() -> bool {
+    number("KVD_RECORD").is_some_and(|value| value != 0)
+}
+
+fn text(name: &str) -> Option<String> {
+    let value = env::var_os(name).filter(|value| !value.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
+}
+
+fn number(name: &str) -> Option<u64> {
+    let text = text(name)?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+}

@@ -1,0 +1,23 @@
+//! kvd with other programs: etcd and its tools, client libraries, Kubernetes, Helm, Prometheus, and kvd's releases.
+//!
+//! `.ci/run peers` installs the programs and runs these tests.
+
+mod auth;
+mod chart;
+mod clients;
+mod data_dir;
+mod encryption;
+mod etcdctl;
+mod harness;
+mod http;
+mod kubernetes;
+mod manual;
+mod migrate;
+mod moves;
+mod prometheus;
+mod rights;
+mod sessions;
+mod snapshot;
+mod tls;
+mod traces;
+mod upgrade;

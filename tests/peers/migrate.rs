@@ -1,0 +1,407 @@
+//! `kvctl migrate` moves a running etcd 3.4 to 3.7 into kvd and back, while clients write and watch.
+//!
+//! Each command is killed in the middle. The clients only change their address after each switch, as kube-apiservers
+//! do: their watch continues from the last revision that it delivered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use kvd_client::proto::etcdserverpb::{CompactionRequest, WatchCreateRequest};
+use kvd_client::proto::mvccpb::Event;
+use kvd_client::{Error, Op, Options, Txn, Update};
+use kvd_kit::cluster::{Place, Program};
+use kvd_kit::programs::{self, Etcd};
+use kvd_kit::wait;
+use kvd_tests::fault::caller::Caller;
+use kvd_tests::snapshot::{restore, run};
+
+use super::moves::{ROOT, Release, Stop};
+
+/// Number of clients that write.
+const WRITERS: usize = 4;
+
+/// The cluster that clients use, and whether they go on.
+struct Address {
+    endpoint: Mutex<String>,
+    is_over: AtomicBool,
+    /// Set while no command copies changes, because a switch refuses to begin if over 2,000 revisions are missing.
+    writes_slowly: AtomicBool,
+}
+
+impl Address {
+    fn get(&self) -> String {
+        self.endpoint.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, endpoint: &str) {
+        endpoint.clone_into(&mut self.endpoint.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Relaxed)
+    }
+
+    fn caller(&self) -> anyhow::Result<(String, Caller)> {
+        let endpoint = self.get();
+        let caller = Caller::with(Options::new([endpoint.clone()]).user(ROOT[0], ROOT[1]))?;
+        Ok((endpoint, caller))
+    }
+}
+
+/// The write with this number, by a client with keys of its own. Returns the keys and their new values.
+fn write(
+    caller: &Caller,
+    writer: usize,
+    number: usize,
+) -> Result<Vec<(String, Option<String>)>, Error> {
+    let key = |at: usize| format!("w{writer}/{:02}", at % 20);
+    let value = number.to_string();
+    match number % 10 {
+        0 => {
+            let keys: Vec<String> = (0..3).map(|at| key(number + at)).collect();
+            let txn = keys
+                .iter()
+                .fold(Txn::new(), |txn, key| txn.then(Op::put(key.clone(), value.clone())));
+            // A delete between the puts, so that the order within the revision counts.
+            let deleted = key(number + 7);
+            let txn =
+                txn.then(Op::delete(deleted.clone())).then(Op::put(key(number + 5), value.clone()));
+            caller.run(|client| async move { client.commit(txn).await })?;
+            let puts = keys.into_iter().chain([key(number + 5)]);
+            let puts = puts.map(|key| (key, Some(value.clone())));
+            Ok(puts.chain([(deleted, None)]).collect())
+        }
+        3 => {
+            // Created and deleted at once, like a lock.
+            let name = format!("lock{writer}");
+            let lock = name.clone();
+            caller.run(|client| async move { client.put(lock, "held").await })?;
+            let lock = name.clone();
+            caller.run(|client| async move { client.delete(lock).await })?;
+            Ok(vec![(name, None)])
+        }
+        6 => {
+            // The lease ends before the next write, and deletes two keys.
+            let granted = caller.run(|client| async move { client.lease_grant(90, 0).await })?;
+            let keys = [format!("leased{writer}a"), format!("leased{writer}b")];
+            for key in keys.clone() {
+                caller.run(|client| async move {
+                    client.commit(Txn::new().then(Op::put_with_lease(key, "v", granted.id))).await
+                })?;
+            }
+            caller.run(|client| async move { client.lease_revoke(granted.id).await })?;
+            Ok(keys.map(|key| (key, None)).into())
+        }
+        _ => {
+            let (key, stored) = (key(number), value.clone());
+            let put = key.clone();
+            caller.run(|client| async move { client.put(put, stored).await })?;
+            Ok(vec![(key, Some(value))])
+        }
+    }
+}
+
+/// Writes until the end, whatever the clusters refuse. Returns what the keys must be.
+fn writer(address: &Address, writer: usize) -> anyhow::Result<BTreeMap<String, Option<String>>> {
+    let mut expected = BTreeMap::new();
+    let (mut endpoint, mut caller) = address.caller()?;
+    let mut number = 0;
+    loop {
+        match write(&caller, writer, number) {
+            Ok(written) => {
+                expected.extend(written);
+                number += 1;
+                if address.is_over() {
+                    return Ok(expected);
+                }
+                // Slow enough that changes can be copied while other tests run.
+                let pause = if address.writes_slowly.load(Ordering::Relaxed) { 200 } else { 20 };
+                wait::let_pass(Duration::from_millis(pause));
+            }
+            // Only if the migration failed: until then, a write succeeds sooner or later.
+            Err(error) if address.is_over() => return Err(error.into()),
+            // Every write can be repeated, because no other client uses these keys.
+            Err(_refused) => {
+                wait::let_pass(Duration::from_millis(20));
+                if address.get() != endpoint {
+                    (endpoint, caller) = address.caller()?;
+                }
+            }
+        }
+    }
+}
+
+/// Watches all keys from one revision on, and only ever resumes. Returns all events.
+fn watcher(address: &Address, first: i64) -> anyhow::Result<Vec<Event>> {
+    let mut seen: Vec<Event> = Vec::new();
+    while !address.is_over() {
+        let (endpoint, caller) = address.caller()?;
+        seen.extend(events(&caller, last(&seen, first - 1) + 1, |_| {
+            address.is_over() || address.get() != endpoint
+        })?);
+    }
+    Ok(seen)
+}
+
+/// The events from this revision on, until `is_enough` holds for the last revision.
+fn events(
+    caller: &Caller,
+    start_revision: i64,
+    is_enough: impl Fn(i64) -> bool,
+) -> anyhow::Result<Vec<Event>> {
+    let all = bytes::Bytes::from_static(&[0]);
+    let request = WatchCreateRequest {
+        key: all.clone(),
+        range_end: all,
+        start_revision,
+        ..Default::default()
+    };
+    let mut seen = Vec::new();
+    caller.run(|client| async move {
+        let mut watch = client.watch(request).await?;
+        while !is_enough(last(&seen, start_revision - 1)) {
+            match tokio::time::timeout(Duration::from_millis(50), watch.next()).await {
+                Ok(Some(Ok(Update::Events { events, .. }))) => seen.extend(events),
+                Ok(Some(Ok(Update::Progress { .. }))) | Err(_) => {}
+                Ok(other) => bail!("the watch ended: {other:?}"),
+            }
+        }
+        Ok(seen)
+    })
+}
+
+fn last(events: &[Event], before: i64) -> i64 {
+    events.last().and_then(|event| event.kv.as_ref()).map_or(before, |kv| kv.mod_revision)
+}
+
+/// The commands of a migration between two clusters.
+struct Migration {
+    old: String,
+    new: String,
+}
+
+impl Migration {
+    fn command(&self, words: &[&str]) -> anyhow::Result<Command> {
+        let mut command = programs::command(programs::kvctl()?);
+        command.args(["--endpoints", &self.old, "--user", &ROOT.join(":"), "migrate"]).args(words);
+        if words != ["undo"] {
+            command.args(["--to", &self.new]);
+        }
+        Ok(command)
+    }
+
+    fn run(&self, words: &[&str]) -> anyhow::Result<String> {
+        let output = self.command(words)?.output()?;
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        ensure!(output.status.success(), "{words:?}: {said}");
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Starts a command that goes on; its output is in the test's.
+    fn begin(&self, words: &[&str]) -> anyhow::Result<Running> {
+        Ok(Running(self.command(words)?.stdout(Stdio::null()).spawn()?))
+    }
+}
+
+/// A command that is killed when it is dropped.
+struct Running(Child);
+
+impl Running {
+    fn kill(mut self) -> anyhow::Result<()> {
+        self.0.kill()?;
+        self.0.wait()?;
+        Ok(())
+    }
+
+    fn ends_well(mut self) -> anyhow::Result<()> {
+        let status = wait::some("the command ends", || Ok(self.0.try_wait()?))?;
+        ensure!(status.success(), "the command failed");
+        Ok(())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may have ended.
+        let _ended = self.0.kill();
+        let _reaped = self.0.wait();
+    }
+}
+
+fn alarms(stop: &Stop) -> anyhow::Result<usize> {
+    Ok(stop.caller.run(|client| async move { client.alarm_list().await })?.alarms.len())
+}
+
+fn revision(stop: &Stop) -> anyhow::Result<i64> {
+    Ok(stop.caller.status(&stop.endpoint)?.header.context("a header")?.revision)
+}
+
+/// Each lease of the old cluster has the same granted time in the new one, and about the same remaining time.
+fn ensure_same_leases(old: &Stop, new: &Stop) -> anyhow::Result<()> {
+    let leases = |stop: &Stop| -> anyhow::Result<BTreeSet<i64>> {
+        let listed = stop.caller.run(|client| async move { client.lease_leases().await })?;
+        Ok(listed.leases.iter().map(|lease| lease.id).collect())
+    };
+    let ids = leases(old)?;
+    ensure!(!ids.is_empty() && ids == leases(new)?, "the clusters have different leases");
+    for id in ids {
+        let [before, after] = [old, new].map(|stop| {
+            stop.caller.run(|client| async move { client.lease_time_to_live(id, true).await })
+        });
+        let (mut before, mut after) = (before?, after?);
+        // etcd gives them in any order.
+        before.keys.sort_unstable();
+        after.keys.sort_unstable();
+        ensure!(before.granted_ttl == after.granted_ttl && before.keys == after.keys);
+        let longer = after.ttl - before.ttl;
+        ensure!((-1..60).contains(&longer), "lease {id} has {longer} s more in the new cluster");
+    }
+    Ok(())
+}
+
+/// Moves everything to a new cluster of this program, and interrupts each step on the way. The old cluster is compacted
+/// up to a revision meanwhile, and stopped at the end.
+fn migrate(
+    old: Stop,
+    program: &Program,
+    release: &Release,
+    folder: &Path,
+    address: &Address,
+    revision_compacted: i64,
+) -> anyhow::Result<Stop> {
+    std::fs::create_dir(folder)?;
+    let file = folder.join("snapshot.db");
+    let file_name = file.to_str().context("text")?;
+    let user = ROOT.join(":");
+    let words = ["--endpoints", &old.endpoint, "--user", &user, "snapshot", "save", file_name];
+    run(&programs::kvctl()?, &words)?;
+    let place = match program {
+        Program::Kvd(_) => restore(&programs::kvctl()?, &file, folder, &["--bump-revision=0"])?,
+        Program::Etcd(_) => restore(&release.etcdutl, &file, folder, &[])?,
+    };
+    let migration = Migration { old: old.endpoint.clone(), new: place.client_url() };
+    let follow = migration.begin(&["follow"])?;
+    let new = Stop::start(program, place, &[])?;
+    let begun = revision(&new)?;
+    wait::until("changes are copied", || Ok(revision(&new)? > begun + 20))?;
+
+    // Killed while it copies; the old cluster compacts meanwhile.
+    follow.kill()?;
+    address.writes_slowly.store(true, Ordering::Relaxed);
+    let compaction = CompactionRequest { revision: revision_compacted, physical: true };
+    old.caller.run(|client| async move { client.compact(compaction).await })?;
+    let found = migration.run(&["follow", "--dry-run"])?;
+    ensure!(found.contains("Nothing is in the way"), "{found}");
+
+    // A switch without a copy in progress, killed and undone.
+    let switch = migration.begin(&["switch"])?;
+    wait::until("writes stop", || Ok(alarms(&old)? > 0))?;
+    switch.kill()?;
+    migration.run(&["undo"])?;
+    ensure!(alarms(&old)? == 0, "no alarm remains");
+    old.caller.put("after", "the undone switch")?;
+
+    // The next one gives up by itself.
+    let refused = migration.run(&["switch", "--give-up-after=1s"]).err().context("no copy")?;
+    ensure!(refused.to_string().contains("accepts writes again"), "{refused}");
+    ensure!(alarms(&old)? == 0, "no alarm remains");
+
+    // A switch that goes on although both commands were killed.
+    let switch = migration.begin(&["switch"])?;
+    wait::until("writes stop", || Ok(alarms(&old)? > 0))?;
+    switch.kill()?;
+    migration.begin(&["follow"])?.kill()?;
+    let follow = migration.begin(&["follow"])?;
+    address.writes_slowly.store(false, Ordering::Relaxed);
+    let printed = migration.run(&["switch"])?;
+    ensure!(printed.contains(new.endpoint.trim_start_matches("http://")), "{printed}");
+
+    let last = revision(&old)?;
+    ensure!(old.hashes(last)? == new.hashes(last)?, "the histories differ");
+    ensure!(old.rights(release)? == new.rights(release)?, "users or roles differ");
+    ensure_same_leases(&old, &new)?;
+    let refused = old.caller.run(|client| async move { client.delete("k5").await });
+    ensure!(refused.is_err(), "a delete in the old cluster would be lost");
+    address.set(&new.endpoint);
+    let before = revision(&new)?;
+    wait::until("clients write to the new cluster", || Ok(revision(&new)? > before + 50))?;
+    ensure!(alarms(&new)? == 0, "the new cluster has no alarm");
+    drop(old);
+    follow.ends_well()?;
+    Ok(new)
+}
+
+/// Moves a cluster of etcd into kvd, and, unless `stays`, back to etcd.
+fn moves(release: Release, stays: bool) -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (kvd, etcd) = (Program::kvd()?, Program::Etcd(release.etcd.clone()));
+    let old = Stop::start(&etcd, Place::new(folder.path().join("0")), &[])?;
+    old.fill(&release)?;
+    let first = revision(&old)? + 1;
+    let compacted = first + 10;
+    let address = Address {
+        endpoint: Mutex::new(old.endpoint.clone()),
+        is_over: AtomicBool::new(false),
+        writes_slowly: AtomicBool::new(false),
+    };
+    thread::scope(|scope| {
+        let watcher = scope.spawn(|| watcher(&address, first));
+        let address = &address;
+        let writers: Vec<_> =
+            (0..WRITERS).map(|at| scope.spawn(move || writer(address, at))).collect();
+        let moved = (|| {
+            let folder = |name| folder.path().join(name);
+            let new = migrate(old, &kvd, &release, &folder("1"), address, first)?;
+            if stays {
+                return Ok(new);
+            }
+            migrate(new, &etcd, &release, &folder("2"), address, compacted)
+        })();
+        address.is_over.store(true, Ordering::Relaxed);
+        let back = moved?;
+        for writer in writers {
+            for (key, value) in writer.join().expect("a writer panicked")? {
+                let found = back.caller.get(&key)?.map(|kv| kv.value.to_vec());
+                ensure!(found == value.map(Into::into), "{key} is {found:?}");
+            }
+        }
+        let seen = watcher.join().expect("the watcher panicked")?;
+        let seen: Vec<Event> = seen
+            .into_iter()
+            .filter(|event| last(std::slice::from_ref(event), 0) >= compacted)
+            .collect();
+        let end = last(&seen, 0);
+        let mut all = events(&back.caller, compacted, |revision| revision >= end)?;
+        all.truncate(seen.len());
+        ensure!(seen == all, "the watch missed events, or delivered some twice");
+        Ok(())
+    })
+}
+
+/// Its answers about alarms have no header. Later tools work with it, and its own cannot restore kvd's snapshots.
+#[test]
+fn etcd_3_4_migrates() -> anyhow::Result<()> {
+    let release = Release { etcd: Etcd::V3_4.program("etcd")?, ..Release::of(Etcd::V3_5)? };
+    moves(release, true)
+}
+
+#[test]
+fn etcd_3_5_migrates_and_returns() -> anyhow::Result<()> {
+    moves(Release::of(Etcd::V3_5)?, false)
+}
+
+#[test]
+fn etcd_3_6_migrates_and_returns() -> anyhow::Result<()> {
+    moves(Release::of(Etcd::V3_6)?, false)
+}
+
+#[test]
+fn etcd_3_7_migrates_and_returns() -> anyhow::Result<()> {
+    moves(Release::of(Etcd::V3_7)?, false)
+}

@@ -1,5 +1,0 @@
-//! Clusters to test against.
-
-mod log;
-mod place;
-pub mod process;
