@@ -4,6 +4,7 @@
 //! they would be refused.
 
 mod addresses;
+mod backlog;
 mod balancers;
 mod crowd;
 mod disk;

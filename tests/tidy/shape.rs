@@ -6,7 +6,7 @@ use crate::source::{File, code_only, files, rust_files};
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Exceptions, by file and function. Lower a number when the function shrinks; add none.
-const LONG_FUNCTIONS: &[(&str, &str, usize)] = &[("server/core/tests/script.rs", "run", 71)];
+const LONG_FUNCTIONS: &[(&str, &str, usize)] = &[("server/core/tests/core/script.rs", "run", 71)];
 
 #[test]
 fn every_file_opens_with_what_it_is() {
