@@ -82,12 +82,9 @@ fn a_connection_without_a_word_is_no_news() -> anyhow::Result<()> {
 }
 
 #[test]
-fn memory_is_locked_and_ports_are_shared() -> anyhow::Result<()> {
-    let cluster = start(&["--memory-mlock", "--socket-reuse-port"])?;
+fn ports_are_shared() -> anyhow::Result<()> {
+    let cluster = start(&["--socket-reuse-port"])?;
     let member = &cluster.members()[0];
-    let status = fs::read_to_string(format!("/proc/{}/status", member.pid()))?;
-    let locked = status.lines().find(|line| line.starts_with("VmLck:")).context("VmLck")?;
-    ensure!(!locked.contains("\t       0 kB"), "{locked}");
     let address = member.client_url().trim_start_matches("http://").parse()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let _guard = runtime.enter();

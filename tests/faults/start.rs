@@ -250,8 +250,8 @@ fn an_unreadable_directory_is_refused() -> anyhow::Result<()> {
         "--advertise-client-urls=http://127.0.0.1:0".to_owned(),
         "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
     ];
-    // No permission stops root.
-    let user = rustix::process::geteuid().is_root().then_some(NOBODY);
+    // Root can read it all the same.
+    let user = fs::read_dir(&data_dir).is_ok().then_some(NOBODY);
     let refusal = Refusal::of(&program, &arguments, user)?;
     fs::set_permissions(&data_dir, fs::Permissions::from_mode(0o700))?;
     refusal.ensure_says(&["no permission", "m0", "owner"])

@@ -66,6 +66,17 @@ fn more_than_the_memory() -> anyhow::Result<()> {
     cluster.member(0).kill()
 }
 
+/// Locking more than a few megabytes needs root.
+#[test]
+fn memory_is_locked() -> anyhow::Result<()> {
+    programs::ensure_root()?;
+    let cluster = Cluster::start(&Program::kvd()?, 1, &["--memory-mlock".to_owned()])?;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.members()[0].pid()))?;
+    let is_locked = |line: &str| line.starts_with("VmLck:") && !line.ends_with(" 0 kB");
+    ensure!(status.lines().any(is_locked), "{status}");
+    Ok(())
+}
+
 /// Writes all transactions; returns the revision of each.
 fn fill(caller: &Caller, txns: u64) -> anyhow::Result<Vec<i64>> {
     caller.run(|client| async move {

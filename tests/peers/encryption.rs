@@ -6,7 +6,7 @@ use kvd_kit::cluster::{Cluster, Place, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::fault::steady;
-use kvd_tests::pki::{Encrypted, Pki};
+use kvd_tests::pki::Pki;
 
 /// Keys that the load writes.
 const PREFIX: &str = "encrypted/";

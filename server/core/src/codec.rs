@@ -1,6 +1,6 @@
 //! The encoding of everything that leaves this process: proposals, answers, checkpoint rows.
 //!
-//! Every format starts with a version byte and stays readable in all later versions; golden bytes (`tests/bytes.rs`)
+//! Every format starts with a version byte and stays readable in all later versions; golden bytes (`tests/core/bytes.rs`)
 //! fix it. Decoding copies no key and no value: they are slices of the input. Input is not trusted: invalid bytes give
 //! a [`DecodeError`], never a panic.
 

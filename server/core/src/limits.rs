@@ -11,7 +11,7 @@ pub const BLOCK_BYTES_MAX: usize = 6 * 1024;
 /// Largest time to live of a lease, in seconds; etcd's `MaxLeaseTTL`. A larger one is refused with `LeaseTtlTooLarge`.
 pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Bytes that a lease without keys counts against the quota: about the memory that it takes (`tests/lease_memory.rs`).
+/// Bytes that a lease without keys counts against the quota: about the memory that it takes (`tests/core/lease_memory.rs`).
 pub const LEASE_BYTES: u64 = 200;
 
 /// Keys read from the index while its lock is held once. A range can have millions of keys, and other users of the

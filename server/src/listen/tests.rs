@@ -13,8 +13,8 @@ use super::*;
 
 fn limits() -> ConnectionLimits {
     ConnectionLimits {
-        drain_deadline: Duration::from_secs(20),
-        ..ConnectionLimits::new(100, None, Duration::from_secs(20))
+        drain_deadline: kvd_kit::wait::TIMEOUT,
+        ..ConnectionLimits::new(100, None, kvd_kit::wait::TIMEOUT)
     }
 }
 
@@ -305,7 +305,7 @@ async fn old_connections_end() {
         let mut stream = connect(port).await;
         let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let said = tokio::time::timeout(Duration::from_secs(20), said(&mut stream)).await;
+        let said = tokio::time::timeout(kvd_kit::wait::TIMEOUT, said(&mut stream)).await;
         assert!(said.expect("the connection ends").ends_with(answer), "{path}");
     }
     shutdown.begin();

@@ -44,7 +44,7 @@
 //!
 //! # Its own tests
 //!
-//! - `cargo test -p kvd-check`: planted violations (`tests/planted`), each reported as its kind; ten thousand correct
+//! - `cargo test -p kvd-check`: planted violations (`tests/check/planted`), each reported as its kind; ten thousand correct
 //!   generated histories without a report; the search compared with the certificate.
 //! - `KVD_RUNS=100000` checks more histories, `KVD_SEED=7` prints one.
 //! - `cargo run --release -p kvd-check --example million` prints how long a million operations take.

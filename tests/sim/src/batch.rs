@@ -147,7 +147,7 @@ impl Watched {
                 return false;
             }
             // If it has already ended, it was not stuck, and its output has the result.
-            let killed = Command::new("kill").args(["-9", &process.to_string()]).status();
+            let killed = Command::new("sh").args(["-c", &format!("kill -9 {process}")]).status();
             killed.is_ok_and(|status| status.success())
         });
         Self { done, thread }

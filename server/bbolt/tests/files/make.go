@@ -1,4 +1,4 @@
-// Makes the files that tests/real_files.rs reads, with bbolt itself:
+// Makes the files that tests/bbolt/real_files.rs reads, with bbolt itself:
 //
 //	go mod init make && go get go.etcd.io/bbolt@v1.4.3 && go run make.go && gzip -9n *.db
 //

@@ -39,6 +39,7 @@ fn scripts() {
             let found = goldenscript::generate(&mut Machine::new(), &expected)
                 .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
             if kvd_kit::settings::is_recording() {
+                #[expect(clippy::disallowed_methods, reason = "a test may write its golden file")]
                 std::fs::write(&path, found).unwrap();
             } else {
                 assert!(found == expected, "{} now gives:\n{found}", path.display());
