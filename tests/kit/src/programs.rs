@@ -5,8 +5,9 @@
 
 use std::env;
 use std::ffi::{OsStr, OsString};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -154,9 +155,16 @@ fn build() -> anyhow::Result<PathBuf> {
     // With a test among the targets, cargo chooses the features of `cargo test --workspace`, and reuses its build.
     build.args(["build", "--workspace", "--bin", "kvd", "--bin", "kvctl", "--test", "demo"]);
     build.arg("--profile").arg(profile.unwrap_or(OsStr::new("test")));
-    // Cargo's output is not captured, because a build can take minutes.
-    let status = build.arg("--target-dir").arg(target).status().context("running cargo")?;
-    ensure!(status.success(), "kvd and kvctl do not build; see cargo's output");
+    build.arg("--target-dir").arg(target).stderr(Stdio::piped());
+    let mut cargo = build.spawn().context("running cargo")?;
+    // A build can take minutes, so its progress bypasses the harness, which only captures `eprintln!`.
+    for line in BufReader::new(cargo.stderr.take().context("a pipe was requested")?).lines() {
+        let line = line?;
+        if !line.contains("Finished") {
+            writeln!(io::stderr(), "{line}")?;
+        }
+    }
+    ensure!(cargo.wait()?.success(), "kvd and kvctl do not build; see cargo's output");
     Ok(directory.to_owned())
 }
 
