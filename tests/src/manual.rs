@@ -2,7 +2,7 @@
 //! there, with real members.
 //!
 //! Each section of the first page is one shell, which starts with the blocks before the first section; each other page
-//! is one shell. Only addresses, ports and the data folder are replaced. A text block has lines that must be printed,
+//! is one shell. Only addresses and the data folder are replaced. A text block has lines that must be printed,
 //! in this order; `…` stands for any text.
 
 use std::fs;
