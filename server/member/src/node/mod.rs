@@ -3,7 +3,6 @@
 pub(crate) mod agreement;
 pub(crate) mod alarms;
 mod attempt;
-mod auth_known;
 pub(crate) mod avoidance;
 pub(crate) mod backup;
 pub(crate) mod compactor;
@@ -27,6 +26,7 @@ pub mod request;
 mod state_reader;
 pub(crate) mod succession;
 pub(crate) mod upkeep;
+pub(crate) mod versions;
 pub mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};

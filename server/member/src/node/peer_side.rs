@@ -149,6 +149,10 @@ impl PeerSide {
         let applied = self.state.get().map(|state| state.published().at());
         let running = self.running.get();
         if let Some(running) = running {
+            // Some greetings of earlier releases have no version.
+            if request.protocol_major == PROTOCOL.0 {
+                running.proposer.peers.heard_version(caller.member_id, request.protocol_minor);
+            }
             running.proposer.peers.heard_at(caller.member_id, request.peer_urls);
         }
         let acknowledged = running.and_then(|own| own.raft.acknowledged_by(caller.member_id));

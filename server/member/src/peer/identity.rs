@@ -11,9 +11,14 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
 /// Version of the protocol between members. Another major version is refused; a newer minor version is accepted,
-/// because members of different releases talk to each other during an upgrade. Members since minor version 1 know users
-/// and roles.
-pub(crate) const PROTOCOL: (u32, u32) = (1, 1);
+/// because members of different releases talk to each other during an upgrade.
+pub(crate) const PROTOCOL: (u32, u32) = (1, BOUNDS_SINCE);
+
+/// The first minor version whose members know users and roles.
+pub(crate) const AUTH_SINCE: u32 = 1;
+
+/// The first minor version whose members know entries that carry limits, and the entry that replaces the tokens' secret.
+pub(crate) const BOUNDS_SINCE: u32 = 2;
 
 const CLUSTER: &str = "kvd-cluster";
 const FROM: &str = "kvd-from";

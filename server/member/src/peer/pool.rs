@@ -85,6 +85,8 @@ pub(super) struct Reached {
     pub(super) addresses: BTreeMap<MemberId, Address>,
     /// By member and purpose, with the URLs for which each was made.
     channels: BTreeMap<(MemberId, Lane), (Vec<String>, Channel)>,
+    /// The minor version of the protocol with which each member was last heard.
+    versions: BTreeMap<MemberId, u32>,
 }
 
 /// How a call to a peer failed.
@@ -144,6 +146,7 @@ impl Peers {
         let mut reached = self.reached();
         reached.channels.retain(|(member, _), _| is_member(*member));
         reached.addresses.retain(|member, _| is_member(*member));
+        reached.versions.retain(|member, _| is_member(*member));
     }
 
     /// A client for one member and purpose, connected when first used.
@@ -178,12 +181,45 @@ impl Peers {
         if !accepts(&self.inner.dialer, &self.address(member, urls)).await {
             return Err(CallError::NotSent("it accepts no connection".to_owned()));
         }
-        let mut client = self.client(member, urls, Lane::Calls);
-        let reply = within(limit, client.hello(self.request(member, self.greeting()))).await?;
+        let reply = self.hello(member, urls, self.greeting(), limit).await?;
         if reply.removed {
             self.note_removed();
         }
         Ok(reply)
+    }
+
+    /// Asks a member for its minor version of the protocol.
+    pub(crate) async fn ask_version(
+        &self,
+        member: MemberId,
+        urls: &[String],
+        limit: Duration,
+    ) -> Result<u32, CallError> {
+        let greeting = HelloRequest { peer_urls: Vec::new(), ..self.greeting() };
+        Ok(self.hello(member, urls, greeting, limit).await?.protocol_minor)
+    }
+
+    async fn hello(
+        &self,
+        member: MemberId,
+        urls: &[String],
+        greeting: HelloRequest,
+        limit: Duration,
+    ) -> Result<HelloReply, CallError> {
+        let mut client = self.client(member, urls, Lane::Calls);
+        let reply = within(limit, client.hello(self.request(member, greeting))).await?;
+        self.heard_version(member, reply.protocol_minor);
+        Ok(reply)
+    }
+
+    /// Notes a member's minor version of the protocol.
+    pub(crate) fn heard_version(&self, member: MemberId, minor: u32) {
+        self.reached().versions.insert(member, minor);
+    }
+
+    /// The minor version with which a member was last heard, if this process has heard it.
+    pub(crate) fn version_of(&self, member: MemberId) -> Option<u32> {
+        self.reached().versions.get(&member).copied()
     }
 
     /// Why a member does not answer, in words for the operator.
