@@ -68,7 +68,10 @@ fn serve(config: Config) -> ExitCode {
             let error = kvd::process::start_again();
             complain(&format!("kvd: the process could not start itself again: {error}\n"), 1)
         }
-        Err(error) => complain(&format!("kvd: {error:#}\n"), 1),
+        // It may hold names that other members have sent.
+        Err(error) => {
+            complain(&(kvd_telemetry::logs::printable(&format!("kvd: {error:#}")) + "\n"), 1)
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! What clients and operators see of healthy members: the API, flags, users, traces and the manual's commands.
 
+mod audit;
 mod auth;
 mod flags;
 mod habits;

@@ -105,7 +105,7 @@ impl Node {
         let audited = audit::Write::begin(caller, &command);
         let applied = self.proposer.propose(caller, command).await;
         if let Some(write) = audited {
-            write.end(caller, &applied);
+            write.end(&applied);
         }
         let applied = applied?;
         // The write was applied. But if this member's state turned out to be wrong, or the member was removed while its
@@ -251,10 +251,9 @@ impl Node {
         change: MemberChange,
     ) -> Result<Members, RequestError> {
         self.check(caller)?;
-        let about = format!("{change:?}");
+        let audited = audit::Write::change(caller, &change);
         let members = self.changed_members(change).await;
-        let outcome = members.as_ref().err().map_or_else(|| "done".to_owned(), ToString::to_string);
-        audit::note(caller, &about, &outcome);
+        audited.end(&members);
         let members = members?;
         self.check_fence()?;
         Ok(members)

@@ -1,11 +1,14 @@
 //! Logs in etcd's format: one JSON object per line, with `level`, `ts`, `caller` and `msg` before the event's own
 //! fields. With `--log-format=console`, lines are easier to read.
 //!
+//! Each event is one line of bounded length, whatever text a client has put into it.
+//!
 //! Installs the process's only subscriber. No other file reads the wall clock.
 
 mod outputs;
 mod samples;
 
+use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 use std::io;
 use std::path::PathBuf;
@@ -23,7 +26,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use self::outputs::Outputs;
+use self::outputs::{Access, Outputs};
 use self::samples::Samples;
 
 /// The target of events for the audit log. They are in no other log.
@@ -42,6 +45,9 @@ const REPEATING: [&str; 4] = [
     "openraft::replication",
 ];
 
+/// The most bytes of a message or a field, before they are escaped. A longer text is cut. A backtrace fits.
+const TEXT_BYTES_MAX: usize = 16 << 10;
+
 static SAMPLES: Samples = Samples::new();
 
 /// Why logging cannot be set up.
@@ -57,7 +63,7 @@ pub enum InstallError {
 
 /// Installs the subscriber of this process. Only programs call this, once at their start.
 pub fn install(config: &LogConfig) -> Result<(), InstallError> {
-    let outputs = Outputs::open(&config.outputs)?;
+    let outputs = Outputs::open(&config.outputs, Access::ByUmask)?;
     let lines = tracing_subscriber::fmt::layer()
         .event_format(Lines { format: config.format })
         .with_writer(outputs);
@@ -66,9 +72,13 @@ pub fn install(config: &LogConfig) -> Result<(), InstallError> {
             || (metadata.target() != AUDIT && SAMPLES.lets_pass(metadata, now().as_secs()))
     });
     let (audit, audited) = match &config.audit {
-        Some(audit) => (Some(Outputs::open(std::slice::from_ref(&audit.output))?), audit.writes),
+        Some(audit) => {
+            let outputs = Outputs::open(std::slice::from_ref(&audit.output), Access::Private)?;
+            (Some(outputs), audit.writes)
+        }
         None => (None, false),
     };
+    let restricted = audit.as_ref().map_or(Ok(()), Outputs::restrict_existing);
     let audit_level = match (&audit, audited) {
         (None, _) => LevelFilter::OFF,
         (Some(_), false) => LevelFilter::INFO,
@@ -85,7 +95,36 @@ pub fn install(config: &LogConfig) -> Result<(), InstallError> {
         .with(lines.with_filter(sampled))
         .with(audit)
         .try_init();
+    if let Err(error) = restricted {
+        // No reason to stay down: some file systems have no modes, and the file may belong to another user.
+        tracing::warn!(%error, "cannot make the audit log private: check who can read its files");
+    }
     installed.map_err(|error| InstallError::Installed(error.to_string()))
+}
+
+/// The beginning of a text; `…` marks a cut.
+#[must_use]
+pub fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    match text.len() > bytes_max {
+        true => format!("{}…", &text[..text.floor_char_boundary(bytes_max)]).into(),
+        false => text.into(),
+    }
+}
+
+/// Replaces characters that end a line, control a terminal or reorder text with JSON's `\uNNNN`.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if matches!(character, ' '..='~') || character.escape_debug().len() == 1 {
+            shown.push(character);
+        } else {
+            for unit in character.encode_utf16(&mut [0; 2]) {
+                let _always = write!(shown, "\\u{unit:04x}");
+            }
+        }
+    }
+    shown
 }
 
 fn filter(level: LogLevel) -> Targets {
@@ -139,9 +178,10 @@ impl Fields {
         self.fields.push((field.name(), json));
     }
 
-    fn add_text(&mut self, field: &Field, text: String) {
+    fn add_text(&mut self, field: &Field, text: &str) {
+        let text = cut(text, TEXT_BYTES_MAX);
         if field.name() == "message" {
-            self.message = text;
+            self.message = text.into_owned();
         } else {
             self.add(field, quoted(&text));
         }
@@ -150,11 +190,11 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.add_text(field, format!("{value:?}"));
+        self.add_text(field, &format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.add_text(field, value.to_owned());
+        self.add_text(field, value);
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
@@ -198,7 +238,7 @@ fn console_line(metadata: &Metadata<'_>, at: Duration, fields: &Fields) -> Strin
         timestamp(at),
         level(metadata.level()),
         caller(metadata),
-        fields.message,
+        printable(&fields.message),
     );
     let pairs: Vec<String> =
         fields.fields.iter().map(|(name, json)| format!("{}: {json}", quoted(name))).collect();
@@ -210,7 +250,7 @@ fn console_line(metadata: &Metadata<'_>, at: Duration, fields: &Fields) -> Strin
 
 /// The text as a JSON string.
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    printable(&serde_json::Value::from(text).to_string())
 }
 
 fn level(level: &Level) -> &'static str {
@@ -294,17 +334,21 @@ mod tests {
     }
 
     fn logged(format: LogFormat, level: LogLevel) -> String {
+        captured(format, level, || {
+            tracing::info!(term = 7_u64, name = "a\"b", ready = true, "ready \"now\"");
+            tracing::info!(target: "openraft::engine", "replayed");
+            tracing::debug!("detail");
+        })
+    }
+
+    fn captured(format: LogFormat, level: LogLevel, log: impl FnOnce()) -> String {
         let written = Written::default();
         let sink = written.clone();
         let lines = tracing_subscriber::fmt::layer()
             .event_format(Lines { format })
             .with_writer(move || sink.clone());
         let subscriber = tracing_subscriber::registry().with(filter(level)).with(lines);
-        tracing::subscriber::with_default(subscriber, || {
-            tracing::info!(term = 7_u64, name = "a\"b", ready = true, "ready \"now\"");
-            tracing::info!(target: "openraft::engine", "replayed");
-            tracing::debug!("detail");
-        });
+        tracing::subscriber::with_default(subscriber, log);
         let bytes = written.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
     }
@@ -325,6 +369,23 @@ mod tests {
             .map(|key| written.find(&format!("\"{key}\":")).unwrap())
             .collect();
         assert!(places.is_sorted(), "{written}");
+    }
+
+    #[test]
+    fn an_event_is_one_printable_line_of_bounded_length() {
+        let text = "a\n\t\r\x1b[2J\x7f\u{85}\u{2028}\u{202e}\u{e0001}\",\"level\":\"é";
+        let long = "é".repeat(TEXT_BYTES_MAX);
+        for format in [LogFormat::Console, LogFormat::Json] {
+            let written = captured(format, LogLevel::Info, || tracing::info!(text, long, "{text}"));
+            let raw = written.chars().filter(|it| !matches!(it, ' '..='~' | 'é'));
+            let expected = if format == LogFormat::Json { "…\n" } else { "\t\t\t\t…\n" };
+            assert_eq!(raw.collect::<String>(), expected);
+            assert!(written.len() < TEXT_BYTES_MAX + 1000, "{} bytes", written.len());
+            if format == LogFormat::Json {
+                let line: serde_json::Value = serde_json::from_str(&written).unwrap();
+                assert_eq!([&line["level"], &line["msg"], &line["text"]], ["info", text, text]);
+            }
+        }
     }
 
     #[test]

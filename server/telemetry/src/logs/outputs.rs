@@ -3,8 +3,9 @@
 //!
 //! A line that cannot be written is lost, because the error could only be logged.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,6 +25,21 @@ const UNFINISHED: &str = ".gz.part";
 
 const DAY: Duration = Duration::from_secs(86_400);
 
+/// How the time in the name of a rotated file begins; each 0 is a digit.
+const TIME: &str = "0000-00-00T00-00-00";
+
+/// The modes of a private file and of a private directory.
+const PRIVATE_FILE: u32 = 0o600;
+const PRIVATE_DIRECTORY: u32 = 0o700;
+
+/// Which users may read log files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    ByUmask,
+    /// Only the owner. Missing directories are created; existing ones keep their modes, because they may be shared.
+    Private,
+}
+
 /// All outputs; clones share them.
 #[derive(Clone)]
 pub(super) struct Outputs(Arc<Vec<Output>>);
@@ -36,11 +52,11 @@ enum Output {
 
 impl Outputs {
     /// Creates the outputs and opens their files.
-    pub(super) fn open(outputs: &[LogOutput]) -> Result<Self, InstallError> {
+    pub(super) fn open(outputs: &[LogOutput], access: Access) -> Result<Self, InstallError> {
         let open = |output: &LogOutput| match output {
             LogOutput::Stderr => Ok(Output::Stderr),
             LogOutput::Stdout => Ok(Output::Stdout),
-            LogOutput::File(path, rotation) => LogFile::open(path, *rotation)
+            LogOutput::File(path, rotation) => LogFile::open(path, *rotation, access)
                 .map(|file| {
                     // If this fails, only disk space is wasted.
                     let _left_behind = file.remove_unfinished();
@@ -49,6 +65,14 @@ impl Outputs {
                 .map_err(|error| InstallError::File(path.clone(), error)),
         };
         outputs.iter().map(open).collect::<Result<_, _>>().map(|outputs| Self(Arc::new(outputs)))
+    }
+
+    /// Makes the files private that existed before this process, also the rotated ones.
+    pub(super) fn restrict_existing(&self) -> io::Result<()> {
+        self.0.iter().try_for_each(|output| match output {
+            Output::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).restrict(),
+            Output::Stderr | Output::Stdout => Ok(()),
+        })
     }
 }
 
@@ -84,13 +108,31 @@ struct LogFile {
     file: File,
     bytes: u64,
     rotation: Option<Rotation>,
+    access: Access,
 }
 
 impl LogFile {
-    fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).open(path)?;
-        let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes, rotation })
+    fn open(path: &Path, rotation: Option<Rotation>, access: Access) -> io::Result<Self> {
+        let mut options = OpenOptions::new();
+        if access == Access::Private {
+            options.mode(PRIVATE_FILE);
+            DirBuilder::new().recursive(true).mode(PRIVATE_DIRECTORY).create(folder(path))?;
+        }
+        let file = options.create(true).append(true).open(path)?;
+        let metadata = file.metadata()?;
+        // A device or a pipe, such as /dev/stdout, must keep its name.
+        let rotation = rotation.filter(|_| metadata.is_file());
+        Ok(Self { path: path.to_owned(), file, bytes: metadata.len(), rotation, access })
+    }
+
+    fn restrict(&self) -> io::Result<()> {
+        if !self.file.metadata()?.is_file() {
+            return Ok(());
+        }
+        let private = || Permissions::from_mode(PRIVATE_FILE);
+        self.file.set_permissions(private())?;
+        let rotated = self.rotated(&["", GZIPPED])?;
+        rotated.iter().try_for_each(|path| std::fs::set_permissions(path, private()))
     }
 
     fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
@@ -111,7 +153,7 @@ impl LogFile {
         let full_at = timestamp(now()).replace(':', "-");
         let full = self.path.with_file_name(format!("{stem}{full_at}{extension}"));
         std::fs::rename(&self.path, &full)?;
-        *self = Self::open(&self.path, Some(rotation))?;
+        *self = Self::open(&self.path, Some(rotation), self.access)?;
         if rotation.compress {
             // On a thread, because it takes a second or two. If it fails, the file stays uncompressed.
             std::thread::Builder::new()
@@ -131,38 +173,31 @@ impl LogFile {
         (format!("{}-", text(self.path.file_stem())), extension)
     }
 
-    fn folder(&self) -> &Path {
-        match self.path.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => folder,
-            _ => Path::new("."),
+    /// The rotated files whose names have one of these ends after the log's extension. Another log's name may begin like
+    /// this one's, as `kvd-audit.log` does beside `kvd.log`, so a time must follow.
+    fn rotated(&self, ends: &[&str]) -> io::Result<Vec<PathBuf>> {
+        let (stem, extension) = self.name_parts();
+        let mut rotated = Vec::new();
+        for entry in std::fs::read_dir(folder(&self.path))? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some(rest) = name.strip_prefix(&stem) else { continue };
+            let has_time = rest.replace(|it: char| it.is_ascii_digit(), "0").starts_with(TIME);
+            let has_end = ends.iter().any(|end| rest.ends_with(&format!("{extension}{end}")));
+            if has_time && has_end && entry.file_type().is_ok_and(|it| it.is_file()) {
+                rotated.push(entry.path());
+            }
         }
+        Ok(rotated)
     }
 
     /// Removes the unfinished files of a process that was killed during a compression. Their originals still exist.
     fn remove_unfinished(&self) -> io::Result<()> {
-        let (stem, extension) = self.name_parts();
-        let end = format!("{extension}{UNFINISHED}");
-        for entry in std::fs::read_dir(self.folder())? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(&stem) && name.ends_with(&end) {
-                std::fs::remove_file(entry.path())?;
-            }
-        }
-        Ok(())
+        self.rotated(&[UNFINISHED])?.iter().try_for_each(std::fs::remove_file)
     }
 
     fn forget_old(&self, rotation: Rotation) -> io::Result<()> {
-        let (stem, extension) = self.name_parts();
-        let mut full = Vec::new();
-        for entry in std::fs::read_dir(self.folder())? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let name = name.strip_suffix(GZIPPED).unwrap_or(&name);
-            if name.starts_with(&stem) && name.ends_with(&extension) {
-                full.push(entry.path());
-            }
-        }
+        let mut full = self.rotated(&["", GZIPPED])?;
         // Newest first, because the names contain the time.
         full.sort();
         full.reverse();
@@ -180,12 +215,19 @@ impl LogFile {
     }
 }
 
-/// Replaces a rotated file by a compressed one.
+fn folder(file: &Path) -> &Path {
+    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Replaces a rotated file by a compressed one with the same mode.
 fn compress(full: &Path) -> io::Result<()> {
     let named = |end: &str| PathBuf::from(format!("{}{end}", full.display()));
     let (unfinished, finished) = (named(UNFINISHED), named(GZIPPED));
-    let mut encoder = GzEncoder::new(File::create(&unfinished)?, Compression::default());
-    io::copy(&mut File::open(full)?, &mut encoder)?;
+    let mut source = File::open(full)?;
+    let mode = source.metadata()?.permissions().mode();
+    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
+    let mut encoder = GzEncoder::new(file, Compression::default());
+    io::copy(&mut source, &mut encoder)?;
     encoder.finish()?;
     std::fs::rename(unfinished, finished)?;
     std::fs::remove_file(full)
@@ -195,14 +237,40 @@ fn compress(full: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn mode(path: &Path) -> u32 {
+        path.metadata().unwrap().permissions().mode() & 0o777
+    }
+
+    #[test]
+    fn private_files_and_their_new_directories_are_private() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("a/b");
+        let rotation = Rotation { bytes_max: 1, days_max: 0, files_max: 0, compress: false };
+        let outputs = [LogOutput::File(folder.join("audit"), Some(rotation))];
+        let mut opened = Outputs::open(&outputs, Access::Private).unwrap();
+        opened.write_all(b"one\n").and_then(|()| opened.write_all(b"two\n")).unwrap();
+        assert_eq!([mode(&parent.path().join("a")), mode(&folder)], [PRIVATE_DIRECTORY; 2]);
+        let files = || std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
+        assert_eq!(files().map(|file| mode(&file)).collect::<Vec<_>>(), [PRIVATE_FILE; 2]);
+
+        // Earlier releases left the mode to the umask.
+        let other = folder.join("audit-notes");
+        std::fs::write(&other, "").unwrap();
+        for file in files() {
+            std::fs::set_permissions(file, Permissions::from_mode(0o644)).unwrap();
+        }
+        Outputs::open(&outputs, Access::Private).unwrap().restrict_existing().unwrap();
+        assert_eq!(files().filter(|file| mode(file) != PRIVATE_FILE).collect::<Vec<_>>(), [other]);
+    }
+
     #[test]
     fn full_files_are_set_aside_and_forgotten() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("kvd.log");
-        std::fs::write(folder.path().join("other.log"), "x").unwrap();
+        std::fs::write(folder.path().join("kvd-audit.log"), "x").unwrap();
         let rotation = Rotation { bytes_max: 10, days_max: 0, files_max: 2, compress: false };
         let outputs = [LogOutput::File(path.clone(), Some(rotation))];
-        let mut outputs = Outputs::open(&outputs).unwrap();
+        let mut outputs = Outputs::open(&outputs, Access::ByUmask).unwrap();
         for line in ["one 6\n", "two 6\n", "three, longer than 10\n", "four 6\n", "five 6\n"] {
             outputs.write_all(line.as_bytes()).unwrap();
         }
@@ -221,11 +289,14 @@ mod tests {
     #[test]
     fn unfinished_compressed_files_are_removed_at_the_start() {
         let folder = tempfile::tempdir().unwrap();
-        let names = ["kvd-1.log", "kvd-1.log.gz.part", "kvd-2.log.gz", "other.log.gz.part"];
-        for name in names {
+        let old = |end: &str| format!("kvd-{TIME}{end}");
+        let names =
+            [old(".log"), old(".log.gz.part"), old(".log.gz"), "other.log.gz.part".to_owned()];
+        for name in &names {
             std::fs::write(folder.path().join(name), "x").unwrap();
         }
-        let _opened = Outputs::open(&[LogOutput::File(folder.path().join("kvd.log"), None)]);
+        let output = LogOutput::File(folder.path().join("kvd.log"), None);
+        let _opened = Outputs::open(&[output], Access::ByUmask);
         let left = names.map(|name| folder.path().join(name).exists());
         assert_eq!(left, [true, false, true, true]);
     }
@@ -235,7 +306,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let full = folder.path().join("kvd-1.log");
         std::fs::write(&full, "text\n").unwrap();
+        std::fs::set_permissions(&full, Permissions::from_mode(PRIVATE_FILE)).unwrap();
         compress(&full).unwrap();
+        assert_eq!(mode(&folder.path().join("kvd-1.log.gz")), PRIVATE_FILE);
         assert!(!full.exists());
         let file = File::open(folder.path().join("kvd-1.log.gz")).unwrap();
         let text = io::read_to_string(flate2::read::GzDecoder::new(file)).unwrap();

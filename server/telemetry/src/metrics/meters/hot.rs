@@ -113,6 +113,18 @@ mod tests {
     }
 
     #[test]
+    fn any_key_makes_one_short_line() {
+        let (hot, mut registry) = (HotPrefixes::default(), Registry::default());
+        hot.register(&mut registry);
+        hot.count(&[b"\"} 1\n\x1b\xff\\".repeat(9), b"/a".repeat(40_000)].concat().into(), 1);
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        assert!(lines.len() == 1 && lines[0].len() < 6 * PREFIX_BYTES_MAX, "{text}");
+        assert!(lines[0].contains(r#"{prefix="\\\"} 1\\n\\x1b\\xff\\\\"#), "{text}");
+    }
+
+    #[test]
     fn the_busiest_stay() {
         let hot = HotPrefixes::default();
         for round in 0..100 {
