@@ -3,6 +3,7 @@
 
 mod rendered;
 mod start;
+mod texts;
 
 use std::fs;
 use std::process::Command;
@@ -75,6 +76,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("backup: {to: \"file:///elsewhere\", volumeClaim: a}", "must be in file:///backup/"),
     ("backup: {to: \"file:///backup/a\"}", "name its claim in backup.volumeClaim"),
     ("backup: {every: 1h}", "backup.to is empty"),
+    ("image: {tag: \"a\\x9bb\"}", "control character"),
 ];
 
 fn replicas(count: usize) -> String {
@@ -231,6 +233,20 @@ fn certificates_name_every_member() -> Result<()> {
             ensure!(names.iter().any(|name| name == host), "{host} is not in {names:?}");
         }
     }
+    Ok(())
+}
+
+/// Both certificates have the members' host names, and their issuers may have one CA.
+#[test]
+fn only_the_peers_certificate_opens_the_peer_port() -> Result<()> {
+    let rendered = Rendered::new(EVERYTHING)?;
+    let names: Vec<_> =
+        rendered.all("Certificate").map(|it| it["spec"]["commonName"].as_str()).collect();
+    ensure!(names == [None, Some("kvd-peer")], "{names:?}");
+    let flag = "--peer-cert-allowed-cn=kvd-peer".to_owned();
+    ensure!(rendered.pods()?[0].words.contains(&flag));
+    let own = EVERYTHING.replace("flags: [", "flags: [--peer-cert-allowed-hostname=a, ");
+    ensure!(!Rendered::new(&own)?.pods()?[0].words.contains(&flag), "the flags exclude each other");
     Ok(())
 }
 

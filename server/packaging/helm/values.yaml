@@ -1,6 +1,7 @@
 # The settings of the chart, with their defaults.
 
-# Name of all objects; by default the release's name, with "kvd" if that is not in it.
+# Name of all objects, of lowercase letters, digits and hyphens. By default the release's name, with "kvd" if that is
+# not in it.
 fullnameOverride: ""
 
 image:
@@ -49,6 +50,7 @@ config:
   # Address on which members listen; "[::]" in clusters with IPv6 only.
   listenAddress: 0.0.0.0
   # Further flags of kvd, such as --quota-backend-bytes=8589934592. They override those of the chart.
+  # Kubernetes replaces $(POD_NAME) and other variables in them; write $$ for a dollar sign.
   flags: []
 
 # The gateways of the modes "path" and "subdomain".

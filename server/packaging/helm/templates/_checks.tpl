@@ -1,5 +1,6 @@
 {{/* Settings that are valid one by one, but not together. The schema checks the rest. */}}
 {{- define "kvd.checks" -}}
+{{- include "kvd.check-texts" . -}}
 {{- $mode := include "kvd.mode" . -}}
 {{- $encrypted := include "kvd.secret" (dict "root" . "port" "clients") -}}
 {{- if and .Values.gateway.domain (not (and $encrypted (eq $mode "subdomain"))) -}}
@@ -35,6 +36,20 @@
 {{- end -}}
 {{- end -}}
 {{- include "kvd.check-growth" . -}}
+{{- end -}}
+
+{{/* Templates write each value with `toJson`, so that no text becomes a number or another key. `toYaml | nindent` is not
+safe, because YAML has line breaks that `nindent` does not know. This refuses the characters that JSON does not escape and
+YAML does not keep. The namespace is a part of URLs, and of the commands in NOTES.txt. */}}
+{{- define "kvd.check-texts" -}}
+{{- range $name, $value := omit .Values "global" -}}
+{{- if regexMatch "[\\x{7f}-\\x{9f}]" (toJson $value) -}}
+{{- fail (printf "a text in %s has a control character" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- if not (regexMatch "^[a-z0-9-]+$" .Release.Namespace) -}}
+{{- fail "the namespace may have only lowercase letters, digits and hyphens" -}}
+{{- end -}}
 {{- end -}}
 
 {{/* If new members are told to found a cluster, are a majority, and do not reach the old ones at that moment, they form a

@@ -7,17 +7,17 @@ environment has what differs. */}}
 {{- $listen := .Values.config.listenAddress -}}
 - --name=$(POD_NAME)
 - --data-dir=/var/lib/kvd/data
-- --listen-client-urls={{ include "kvd.scheme" (dict "root" . "port" "clients") }}://{{ $listen }}:2379
-- --advertise-client-urls={{ include "kvd.client-url" $own }}
-- --listen-peer-urls={{ include "kvd.scheme" (dict "root" . "port" "peers") }}://{{ $listen }}:2380
-- --initial-advertise-peer-urls={{ include "kvd.peer-url" $own }}
-- --listen-metrics-urls=http://{{ $listen }}:2381
+- {{ print "--listen-client-urls=" (include "kvd.scheme" (dict "root" . "port" "clients")) "://" $listen ":2379" | toJson }}
+- {{ print "--advertise-client-urls=" (include "kvd.client-url" $own) | toJson }}
+- {{ print "--listen-peer-urls=" (include "kvd.scheme" (dict "root" . "port" "peers")) "://" $listen ":2380" | toJson }}
+- {{ print "--initial-advertise-peer-urls=" (include "kvd.peer-url" $own) | toJson }}
+- {{ print "--listen-metrics-urls=http://" $listen ":2381" | toJson }}
 - --initial-cluster=$(INITIAL_CLUSTER)
 - --initial-cluster-state=$(INITIAL_CLUSTER_STATE)
 {{- with include "kvd.mode" . }}
-- --high-availability-mode={{ . }}
+- {{ print "--high-availability-mode=" . | toJson }}
 {{- if eq . "subdomain" }}
-- --shared-domain={{ include "kvd.domain" $ }}:{{ empty $.Values.gateway.domain | ternary 2379 $.Values.gateway.port }}
+- {{ print "--shared-domain=" (include "kvd.domain" $) ":" (empty $.Values.gateway.domain | ternary 2379 $.Values.gateway.port) | toJson }}
 {{- end }}
 {{- end }}
 {{- if $clients }}
@@ -36,15 +36,19 @@ environment has what differs. */}}
 - --peer-key-file=/etc/kvd/peers/tls.key
 - --peer-client-cert-auth
 - --peer-trusted-ca-file=/etc/kvd/peers/ca.crt
+{{- if and .Values.tls.peers.issuer.name (not (contains "--peer-cert-allowed" (join " " .Values.config.flags))) }}
+- --peer-cert-allowed-cn=kvd-peer
+{{- end }}
 {{- end }}
 {{- with .Values.backup }}
 {{- if .to }}
-- {{ printf "--backup-to=%s" .to | quote }}
+{{- /* Kubernetes replaces $(NAME) in a command with a variable, which may hold a secret. */}}
+- {{ print "--backup-to=" .to | replace "$" "$$" | toJson }}
 {{- with .every }}
-- --backup-every={{ . }}
+- {{ print "--backup-every=" . | toJson }}
 {{- end }}
 {{- with .keep }}
-- --backup-keep={{ . }}
+- {{ print "--backup-keep=" . | toJson }}
 {{- end }}
 {{- if .keySecret }}
 - --backup-key-file=/etc/kvd/backup/backup.key
@@ -52,6 +56,6 @@ environment has what differs. */}}
 {{- end }}
 {{- end }}
 {{- range .Values.config.flags }}
-- {{ . | quote }}
+- {{ toJson . }}
 {{- end }}
 {{- end -}}

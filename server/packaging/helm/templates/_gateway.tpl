@@ -11,7 +11,7 @@
 {{/* The labels that select the gateway's pods, and no member. */}}
 {{- define "kvd.gateway-selector" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}-gateway
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ toJson .Release.Name }}
 {{- end -}}
 
 {{/* The secret with the gateway's certificate; empty if it ends no encryption. */}}
@@ -32,9 +32,9 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $name := eq $mode "path" | ternary $pod (printf "%s.%s" $pod (include "kvd.domain" $)) -}}
 {{- $endpoints = append $endpoints (printf "%s=%s" $name (include "kvd.client-url" (dict "root" $ "pod" $pod))) -}}
 {{- end -}}
-- --high-availability-mode={{ $mode }}
-- --listen-addr={{ .Values.config.listenAddress }}:2379
-- --endpoints={{ join "," $endpoints }}
+- {{ print "--high-availability-mode=" $mode | toJson }}
+- {{ print "--listen-addr=" .Values.config.listenAddress ":2379" | toJson }}
+- {{ print "--endpoints=" (join "," $endpoints) | toJson }}
 - --retry-delay=5s
 - --health-port=2381
 {{- if include "kvd.gateway-secret" . }}

@@ -24,14 +24,23 @@ cluster, because the search list of each pod adds it. */}}
 {{/* The labels that select the pods. They can never change. */}}
 {{- define "kvd.selector" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ toJson .Release.Name }}
 {{- end -}}
 
 {{- define "kvd.labels" -}}
 {{ include "kvd.selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | toJson }}
+app.kubernetes.io/managed-by: {{ toJson .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
+{{- end -}}
+
+{{/* The entries of a map, to continue one that the chart has begun. */}}
+{{- define "kvd.entries" -}}
+{{- $lines := list -}}
+{{- range $key, $value := . -}}
+{{- $lines = append $lines (print (toJson $key) ": " (toJson $value)) -}}
+{{- end -}}
+{{- join "\n" $lines -}}
 {{- end -}}
 
 {{/* The secret with the certificate of a port, "clients" or "peers"; empty if the port is not encrypted. */}}

@@ -4,22 +4,21 @@
 automountServiceAccountToken: false
 enableServiceLinks: false
 {{- with .Values.deployment.serviceAccountName }}
-serviceAccountName: {{ . }}
+serviceAccountName: {{ toJson . }}
 {{- end }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ toJson . }}
   {{- end }}
 {{- end }}
-securityContext:
-  {{- toYaml .Values.deployment.podSecurityContext | nindent 2 }}
+securityContext: {{ toJson .Values.deployment.podSecurityContext }}
 {{- end -}}
 
 {{/* The same for their containers. */}}
 {{- define "kvd.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-imagePullPolicy: {{ .Values.image.pullPolicy }}
+image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | toJson }}
+imagePullPolicy: {{ toJson .Values.image.pullPolicy }}
 # Nodes need a moment to send new connections elsewhere.
 lifecycle:
   preStop: {sleep: {seconds: 5}}

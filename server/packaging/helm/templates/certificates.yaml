@@ -22,15 +22,17 @@
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ include "kvd.name" $ }}-{{ $port }}
+  name: {{ print $service "-" $port | toJson }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
 spec:
-  secretName: {{ include "kvd.secret" (dict "root" $ "port" $port) }}
-  issuerRef:
-    {{- toYaml $tls.issuer | nindent 4 }}
-  dnsNames:
-    {{- toYaml $names | nindent 4 }}
+  secretName: {{ include "kvd.secret" (dict "root" $ "port" $port) | toJson }}
+  issuerRef: {{ toJson $tls.issuer }}
+  {{- if eq $port "peers" }}
+  # The clients' certificate has the members' host names too, and may have the same CA.
+  commonName: kvd-peer
+  {{- end }}
+  dnsNames: {{ toJson $names }}
   # A member is also a client of the others.
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
@@ -41,16 +43,14 @@ spec:
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ $service }}-gateway
+  name: {{ print $service "-gateway" | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
 spec:
-  secretName: {{ include "kvd.gateway-secret" . }}
-  issuerRef:
-    {{- toYaml .Values.tls.clients.issuer | nindent 4 }}
+  secretName: {{ include "kvd.gateway-secret" . | toJson }}
+  issuerRef: {{ toJson .Values.tls.clients.issuer }}
   commonName: kvd-gateway
-  dnsNames:
-    {{- toYaml $shared | nindent 4 }}
+  dnsNames: {{ toJson $shared }}
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
 {{- end }}

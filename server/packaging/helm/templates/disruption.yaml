@@ -4,7 +4,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "kvd.name" . }}
+  name: {{ include "kvd.name" . | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
 spec:

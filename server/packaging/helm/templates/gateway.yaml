@@ -3,11 +3,11 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ include "kvd.name" . }}-gateway
+  name: {{ print (include "kvd.name" .) "-gateway" | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.gateway.replicaCount }}
+  replicas: {{ toJson .Values.gateway.replicaCount }}
   selector:
     matchLabels:
       {{- include "kvd.gateway-selector" . | nindent 6 }}
@@ -18,7 +18,7 @@ spec:
     spec:
       topologySpreadConstraints:
         {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
-        - topologyKey: {{ . }}
+        - topologyKey: {{ toJson . }}
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
@@ -26,7 +26,7 @@ spec:
               {{- include "kvd.gateway-selector" $ | nindent 14 }}
         {{- end }}
       {{- with .Values.deployment.priorityClassName }}
-      priorityClassName: {{ . }}
+      priorityClassName: {{ toJson . }}
       {{- end }}
       {{- include "kvd.pod" . | nindent 6 }}
       containers:
@@ -42,20 +42,19 @@ spec:
           readinessProbe:
             tcpSocket: {port: clients}
             periodSeconds: 5
-          resources:
-            {{- toYaml .Values.gateway.resources | nindent 12 }}
+          resources: {{ toJson .Values.gateway.resources }}
       {{- with $secret }}
           volumeMounts:
             - {name: gateway, mountPath: /etc/kvd/gateway, readOnly: true}
       volumes:
         - name: gateway
-          secret: {secretName: {{ . }}, defaultMode: 0440}
+          secret: {secretName: {{ toJson . }}, defaultMode: 0440}
       {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "kvd.name" . }}-gateway
+  name: {{ print (include "kvd.name" .) "-gateway" | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
 spec:

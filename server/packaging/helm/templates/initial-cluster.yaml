@@ -3,7 +3,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "kvd.name" . }}-initial-cluster
+  name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
 data:
@@ -12,5 +12,5 @@ data:
   {{- $pod := printf "%s-%d" (include "kvd.name" $) $at }}
   {{- $members = append $members (printf "%s=%s" $pod (include "kvd.peer-url" (dict "root" $ "pod" $pod))) }}
   {{- end }}
-  members: {{ join "," $members | quote }}
-  state: {{ .Values.config.initialClusterState | quote }}
+  members: {{ join "," $members | toJson }}
+  state: {{ .Values.config.initialClusterState | toJson }}

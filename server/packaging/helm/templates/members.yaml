@@ -4,37 +4,37 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "kvd.name" . }}
+  name: {{ include "kvd.name" . | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
 spec:
-  serviceName: {{ include "kvd.members" . }}
-  replicas: {{ .Values.deployment.replicaCount }}
+  serviceName: {{ include "kvd.members" . | toJson }}
+  replicas: {{ toJson .Values.deployment.replicaCount }}
   # A new cluster needs a majority of its members to become ready, so they cannot wait for each other.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
       {{- include "kvd.selector" . | nindent 6 }}
   persistentVolumeClaimRetentionPolicy:
-    whenDeleted: {{ .Values.persistence.whenDeleted }}
-    whenScaled: {{ .Values.persistence.whenScaled }}
+    whenDeleted: {{ toJson .Values.persistence.whenDeleted }}
+    whenScaled: {{ toJson .Values.persistence.whenScaled }}
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClassName }}
-        storageClassName: {{ . }}
+        storageClassName: {{ toJson . }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.persistence.size }}
+            storage: {{ toJson .Values.persistence.size }}
   template:
     metadata:
       labels:
         {{- include "kvd.selector" . | nindent 8 }}
         {{- with .Values.deployment.podLabels }}
-        {{- toYaml . | nindent 8 }}
+        {{- include "kvd.entries" . | nindent 8 }}
         {{- end }}
       annotations:
         kubectl.kubernetes.io/default-container: kvd
@@ -43,7 +43,7 @@ spec:
         prometheus.io/port: "2381"
         {{- end }}
         {{- with .Values.deployment.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
+        {{- include "kvd.entries" . | nindent 8 }}
         {{- end }}
     spec:
       {{- include "kvd.placement" . | nindent 6 }}
@@ -60,12 +60,12 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: INITIAL_CLUSTER
-              valueFrom: {configMapKeyRef: {name: {{ include "kvd.name" . }}-initial-cluster, key: members}}
+              valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: members}}
             - name: INITIAL_CLUSTER_STATE
-              valueFrom: {configMapKeyRef: {name: {{ include "kvd.name" . }}-initial-cluster, key: state}}
+              valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: state}}
             # For `kubectl exec POD -- kvctl`.
             - name: KVCTL_ENDPOINTS
-              value: {{ include "kvd.client-url" (dict "root" . "pod" "$(POD_NAME)") }}
+              value: {{ include "kvd.client-url" (dict "root" . "pod" "$(POD_NAME)") | toJson }}
             {{- if $clients }}
             - name: KVCTL_CACERT
               value: /etc/kvd/clients/ca.crt
@@ -76,7 +76,7 @@ spec:
             {{- end }}
           {{- with .Values.backup.credentialsSecret }}
           envFrom:
-            - secretRef: {name: {{ . }}}
+            - secretRef: {name: {{ toJson . }}}
           {{- end }}
           ports:
             - {name: clients, containerPort: 2379}
@@ -99,8 +99,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
-          resources:
-            {{- toYaml .Values.deployment.resources | nindent 12 }}
+          resources: {{ toJson .Values.deployment.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvd}
             {{- if $clients }}
@@ -119,18 +118,18 @@ spec:
       volumes:
         {{- with $clients }}
         - name: clients
-          secret: {secretName: {{ . }}, defaultMode: 0440}
+          secret: {secretName: {{ toJson . }}, defaultMode: 0440}
         {{- end }}
         {{- with $peers }}
         - name: peers
-          secret: {secretName: {{ . }}, defaultMode: 0440}
+          secret: {secretName: {{ toJson . }}, defaultMode: 0440}
         {{- end }}
         {{- with .Values.backup.keySecret }}
         - name: backup-key
-          secret: {secretName: {{ . }}, defaultMode: 0440}
+          secret: {secretName: {{ toJson . }}, defaultMode: 0440}
         {{- end }}
         {{- with .Values.backup.volumeClaim }}
         - name: backup
-          persistentVolumeClaim: {claimName: {{ . }}}
+          persistentVolumeClaim: {claimName: {{ toJson . }}}
         {{- end }}
       {{- end }}

@@ -4,29 +4,28 @@
 apiVersion: metallb.io/v1beta1
 kind: IPAddressPool
 metadata:
-  name: {{ $pool }}
-  namespace: {{ .namespace }}
+  name: {{ toJson $pool }}
+  namespace: {{ toJson .namespace }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
 spec:
-  addresses:
-    {{- toYaml .addresses | nindent 4 }}
+  addresses: {{ toJson .addresses }}
   # Only for the service that asks for this pool.
   autoAssign: false
 ---
 apiVersion: metallb.io/v1beta1
 kind: {{ eq .mode "bgp" | ternary "BGPAdvertisement" "L2Advertisement" }}
 metadata:
-  name: {{ $pool }}
-  namespace: {{ .namespace }}
+  name: {{ toJson $pool }}
+  namespace: {{ toJson .namespace }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
 spec:
-  ipAddressPools: [{{ $pool }}]
+  ipAddressPools: [{{ toJson $pool }}]
   {{- if .bgpPeers }}
   peers:
     {{- range $at, $_ := .bgpPeers }}
-    - {{ $pool }}-{{ $at }}
+    - {{ print $pool "-" $at | toJson }}
     {{- end }}
   {{- end }}
 {{- range $at, $peer := .bgpPeers }}
@@ -34,12 +33,11 @@ spec:
 apiVersion: metallb.io/v1beta2
 kind: BGPPeer
 metadata:
-  name: {{ $pool }}-{{ $at }}
-  namespace: {{ $.Values.metallb.namespace }}
+  name: {{ print $pool "-" $at | toJson }}
+  namespace: {{ toJson $.Values.metallb.namespace }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
-spec:
-  {{- toYaml $peer | nindent 2 }}
+spec: {{ toJson $peer }}
 {{- end }}
 {{- end }}
 {{- end }}

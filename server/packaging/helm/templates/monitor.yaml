@@ -3,11 +3,11 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ include "kvd.name" $ }}
+  name: {{ include "kvd.name" $ | toJson }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
     {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
+    {{- include "kvd.entries" . | nindent 4 }}
     {{- end }}
 spec:
   selector:
@@ -16,6 +16,6 @@ spec:
       app.kubernetes.io/component: members
   endpoints:
     - port: metrics
-      interval: {{ .interval }}
+      interval: {{ toJson .interval }}
 {{- end }}
 {{- end }}

@@ -7,7 +7,7 @@ members no list is empty. */}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "kvd.name" $ }}
+  name: {{ include "kvd.name" $ | toJson }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
 spec:
@@ -17,20 +17,16 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: clients}]
-      from:
-        {{- toYaml (prepend .clients $members) | nindent 8 }}
+      from: {{ toJson (prepend .clients $members) }}
     - ports: [{port: peers}]
-      from:
-        {{- toYaml (list $members) | nindent 8 }}
+      from: {{ toJson (list $members) }}
     {{- if include "kvd.mode" $ }}
     - ports: [{port: clients}, {port: metrics}]
-      from:
-        {{- toYaml (list $gateways) | nindent 8 }}
+      from: {{ toJson (list $gateways) }}
     {{- end }}
     {{- with .metrics }}
     - ports: [{port: metrics}]
-      from:
-        {{- toYaml . | nindent 8 }}
+      from: {{ toJson . }}
     {{- end }}
 {{- if include "kvd.mode" $ }}
 ---
@@ -38,16 +34,15 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "kvd.name" $ }}-gateway
+  name: {{ print (include "kvd.name" $) "-gateway" | toJson }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
 spec:
-  {{- toYaml $gateways | nindent 2 }}
+  podSelector: {{ toJson $gateways.podSelector }}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: clients}]
-      from:
-        {{- toYaml (prepend .clients $members) | nindent 8 }}
+      from: {{ toJson (prepend .clients $members) }}
 {{- end }}
 {{- end }}
 {{- end }}

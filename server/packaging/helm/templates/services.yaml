@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "kvd.name" . }}
+  name: {{ include "kvd.name" . | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
   {{- $annotations := .Values.service.annotations }}
@@ -10,28 +10,26 @@ metadata:
   {{- $annotations = merge (dict "metallb.io/address-pool" (include "kvd.pool" .)) $annotations }}
   {{- end }}
   {{- with $annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
+  annotations: {{ toJson . }}
   {{- end }}
 spec:
   {{- with .Values.service }}
-  type: {{ .type }}
+  type: {{ toJson .type }}
   {{- if ne .type "ClusterIP" }}
-  externalTrafficPolicy: {{ .externalTrafficPolicy }}
+  externalTrafficPolicy: {{ toJson .externalTrafficPolicy }}
   {{- end }}
   {{- with .loadBalancerClass }}
-  loadBalancerClass: {{ . }}
+  loadBalancerClass: {{ toJson . }}
   {{- end }}
   {{- with .loadBalancerSourceRanges }}
-  loadBalancerSourceRanges:
-    {{- toYaml . | nindent 4 }}
+  loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
   ports:
     - name: clients
       port: 2379
       targetPort: clients
       {{- with .nodePort }}
-      nodePort: {{ . }}
+      nodePort: {{ toJson . }}
       {{- end }}
   {{- end }}
   selector:
@@ -41,7 +39,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "kvd.members" . }}
+  name: {{ include "kvd.members" . | toJson }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
     app.kubernetes.io/component: members
