@@ -166,7 +166,7 @@ async fn hopeless(global: &Global) -> Failure {
     let lines = lines.map(|(endpoint, reason)| format!("{endpoint}: {}", reason.advice()));
     let advice = lines.collect::<Vec<_>>().join("\n");
     if reasons.iter().any(Hopeless::may_pass) {
-        progress::note(&advice);
+        advice.lines().for_each(progress::note);
         return pending().await;
     }
     // The error text is etcdctl's, because scripts look for it.

@@ -1,6 +1,8 @@
 //! How a command fails: etcdctl's exit codes, and one line on stderr.
 
-use kvd_client::{Code, Error, EtcdError, concurrency};
+use kvd_client::{Code, Error, EtcdError, WatchEnd, concurrency};
+
+use crate::print::terminal;
 
 /// Any error of the server or the client.
 const ERROR: u8 = 1;
@@ -101,6 +103,12 @@ impl Failure {
         Self { code: INTERRUPTED, ..self }
     }
 
+    /// Escapes the texts, which may hold those of a server.
+    fn on_one_line(self) -> Self {
+        let line = |text: String| terminal::key(text.as_bytes());
+        Self { text: line(self.text), detail: self.detail.map(line), ..self }
+    }
+
     fn new(code: u8, text: impl Into<String>) -> Self {
         Self { code, text: text.into(), detail: None }
     }
@@ -108,7 +116,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        match error {
+        let failure = match error {
             // The text is etcdctl's for a cluster that does not answer, because scripts look for it.
             Error::Unavailable { last } => Self {
                 detail: Some(format!(
@@ -138,7 +146,8 @@ impl From<Error> for Failure {
                 ..Self::error(refusal.to_string())
             },
             error => Self::error(error.to_string()),
-        }
+        };
+        failure.on_one_line()
     }
 }
 
@@ -181,11 +190,17 @@ fn cure(refusal: EtcdError) -> Option<&'static str> {
     })
 }
 
+impl From<WatchEnd> for Failure {
+    fn from(end: WatchEnd) -> Self {
+        Self::error(end.to_string()).on_one_line()
+    }
+}
+
 impl From<concurrency::Error> for Failure {
     fn from(error: concurrency::Error) -> Self {
         match error {
             concurrency::Error::Call(error) => error.into(),
-            error => Self::error(error.to_string()),
+            error => Self::error(error.to_string()).on_one_line(),
         }
     }
 }
@@ -193,6 +208,13 @@ impl From<concurrency::Error> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_servers_error_has_one_line() {
+        let refused = Error::Refused { code: Code::Internal, text: "a\nOK\x1b[2J".to_owned() };
+        let text = Failure::from(refused).text;
+        assert!(text.ends_with("a\\nOK\\x1b[2J"), "{text:?}");
+    }
 
     #[test]
     fn a_write_that_is_too_large_names_both_sizes() {

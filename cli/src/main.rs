@@ -2,6 +2,9 @@
 //! what is implemented. It accesses clusters through the client library, and the files of stopped members through the
 //! server's code.
 
+// `progress::note` escapes what it prints.
+#![warn(clippy::print_stderr)]
+
 mod abbreviations;
 mod address;
 mod cobra;
@@ -23,7 +26,6 @@ mod switches;
 mod terminal;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
@@ -149,17 +151,14 @@ fn is_help(error: &clap::Error) -> bool {
 }
 
 fn finish(outcome: &Outcome) -> ExitCode {
-    let mut stdout = io::stdout().lock();
-    let written = stdout.write_all(&outcome.stdout).and_then(|()| stdout.flush());
-    for line in &outcome.stderr {
-        eprintln!("{line}");
-    }
+    let written = print::now(&outcome.stdout);
+    outcome.stderr.iter().for_each(|line| progress::note(line));
     match written {
-        // The reader has closed the pipe, as in `kvctl get a z | head`.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            eprintln!("Error: {error}");
+        // The reader may have closed the pipe, as in `kvctl get a z | head`.
+        Ok(_) => ExitCode::from(outcome.code),
+        Err(failure) => {
+            progress::note(&format!("Error: {}", failure.text));
             ExitCode::FAILURE
         }
-        _ => ExitCode::from(outcome.code),
     }
 }

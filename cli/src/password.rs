@@ -5,6 +5,7 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::failure::Failure;
+use crate::print::terminal::inline;
 
 /// Ctrl-C, Ctrl-D, Ctrl-U, and the two characters that terminals send for the key that deletes.
 const INTERRUPT: u8 = 3;
@@ -37,7 +38,7 @@ pub(crate) fn new(user: &str, interactive: bool) -> Result<String, Failure> {
 
 fn ask(prompt: &str) -> Result<String, Failure> {
     let mut stdout = io::stdout();
-    let _shown = stdout.write_all(prompt.as_bytes()).and_then(|()| stdout.flush());
+    let _shown = stdout.write_all(inline(prompt).as_bytes()).and_then(|()| stdout.flush());
     let typed = match Silent::begin() {
         Some(_silent) => typed(),
         None => line(),

@@ -165,9 +165,11 @@ pub(crate) fn aside<T>(print: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Prints a line on stderr while a command runs.
+/// Prints one line on stderr.
 pub(crate) fn note(line: &str) {
-    aside(|| eprintln!("{line}"));
+    let line = terminal::stderr(line) + "\n";
+    // There is no other place to report that stderr is closed.
+    let _closed = aside(|| io::Write::write_all(&mut stderr(), line.as_bytes()));
 }
 
 fn style(form: &str) -> ProgressStyle {

@@ -129,9 +129,11 @@ pub(crate) fn push_quoted(quoted: &mut String, character: char) {
 
 /// The standard library agrees with Go on which characters are printable, except for combining marks: it escapes them
 /// only at the beginning of a string.
-fn is_printable(character: char) -> bool {
-    let after_another = format!("a{character}");
-    after_another.escape_debug().count() == 2 || character == '\''
+pub(crate) fn is_printable(character: char) -> bool {
+    match character.is_ascii() {
+        true => !character.is_ascii_control(),
+        false => format!("a{character}").escape_debug().count() == 2,
+    }
 }
 
 /// Adds a byte as `\xNN`.

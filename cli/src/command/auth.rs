@@ -15,6 +15,7 @@ use kvd_core::range::KeyRange;
 use super::{Outcome, bytes_of, preview};
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::print::terminal::inline;
 use crate::print::{AuthReply, CHANGE_FORMATS, Reply};
 
 /// Command-line arguments.
@@ -121,7 +122,7 @@ impl Auth {
                 let answer = global.client()?.auth_status(AuthStatusRequest {}).await?;
                 let (enabled, revision) = (answer.enabled, answer.auth_revision);
                 let text = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
-                let reply = AuthReply::done(text, &answer, answer.header);
+                let reply = AuthReply::shown(text, &answer, answer.header);
                 reply.with_flag("enabled", enabled).with_number("authRevision", revision)
             }
             AuthCommand::Can(can) => return can.run(global).await,
@@ -176,11 +177,12 @@ impl Can {
             let request = AuthRoleGetRequest { role: role.clone() };
             let own: Vec<_> = client.role_get(request).await?.perm.iter().map(permission).collect();
             if auth::allows(&own, &need) {
+                let role = inline(role);
                 return Ok(Outcome::printed(format!("yes: the role {role} may {right} this\n")));
             }
             all.extend(own);
         }
-        let roles = if roles.is_empty() { "none".to_owned() } else { roles.join(", ") };
+        let roles = if roles.is_empty() { "none".to_owned() } else { inline(roles.join(", ")) };
         if auth::allows(&all, &need) {
             return Ok(Outcome::printed(format!(
                 "yes: the roles {roles} may {right} this together\n"
@@ -188,7 +190,7 @@ impl Can {
         }
         let text = format!(
             "no: {} needs a role that may {right} all of this; present roles: {roles}\n",
-            self.whom
+            inline(&self.whom)
         );
         Ok(Outcome { code: 1, ..Outcome::printed(text) })
     }

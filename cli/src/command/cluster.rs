@@ -11,6 +11,7 @@ use super::Outcome;
 use super::top::{Reader, Row, State, View, name};
 use crate::failure::Failure;
 use crate::global::{Format, Global, bounded};
+use crate::print::terminal;
 use crate::progress::note;
 
 /// Log entries that a member may lack when the next one stops. It gets them within a moment.
@@ -41,7 +42,7 @@ enum ClusterCommand {
 #[derive(Args)]
 #[command(after_help = "\
 Example:
-  kvctl cluster rolling-restart -- sh -c 'ssh $KVD_MEMBER_HOST systemctl restart kvd'")]
+  kvctl cluster rolling-restart -- sh -c 'ssh -- \"$KVD_MEMBER_HOST\" systemctl restart kvd'")]
 struct RollingRestart {
     /// Time that a member may take to start and to catch up
     #[arg(long, value_name = "DURATION", default_value = "10m")]
@@ -66,6 +67,7 @@ impl RollingRestart {
         let mut reader = Reader::new(global)?;
         let view = View::new(None, &reader.read().await);
         if let Some(obstacle) = obstacle(&view) {
+            let obstacle = terminal::key(obstacle.as_bytes());
             return Err(Failure::error(format!("nothing was restarted: {obstacle}")));
         }
         let mut members = view.rows;
@@ -77,6 +79,7 @@ impl RollingRestart {
         for (at, member) in members.iter().enumerate() {
             let name = name(member);
             let failed = |reason: String| {
+                let reason = terminal::key(reason.as_bytes());
                 Failure::error(format!("{name}: {reason}; {at} members were restarted before it"))
             };
             note(&format!("restarting {name}"));

@@ -8,6 +8,8 @@ use super::Outcome;
 use crate::context::{self, Context, Contexts, SETTINGS, Store};
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
+use crate::print::terminal::inline;
+use crate::shell;
 
 /// Name clusters, and switch between them
 ///
@@ -124,7 +126,7 @@ impl ContextArgs {
                 contexts.find(name.as_deref().or(Some("")))?;
                 contexts.current = name;
                 match &contexts.current {
-                    Some(name) => format!("Context {name} is used from now on\n"),
+                    Some(name) => format!("Context {} is used from now on\n", inline(name)),
                     None => "No context is used from now on\n".to_owned(),
                 }
             }
@@ -133,7 +135,7 @@ impl ContextArgs {
                     return Err(contexts.unknown(&name));
                 }
                 contexts.current = contexts.current.take().filter(|current| *current != name);
-                format!("Context {name} removed\n")
+                format!("Context {} removed\n", inline(name))
             }
         };
         store.save(&contexts)?;
@@ -164,7 +166,9 @@ fn add(
     };
     let context = context.with_absolute_paths();
     let context = context.map_err(|error| Failure::error(error.to_string()))?;
-    let told = format!("Context {name} saved{left_out}. To use it: kvctl context use {name}\n");
+    let (shown, argument) = (inline(&name), shell::with_flags(name.as_bytes(), ""));
+    let told =
+        format!("Context {shown} saved{left_out}. To use it: kvctl context use {argument}\n");
     contexts.contexts.insert(name, context);
     Ok(told)
 }
@@ -181,7 +185,7 @@ fn from_variables(env: impl Fn(&str) -> Option<String>) -> Context {
 fn list(contexts: &Contexts) -> String {
     let line = |(name, context): (&String, &Context)| {
         let mark = if contexts.current.as_ref() == Some(name) { '*' } else { ' ' };
-        format!("{mark} {name}  {}\n", context.endpoints())
+        inline(format!("{mark} {name}  {}", context.endpoints())) + "\n"
     };
     contexts.contexts.iter().map(line).collect()
 }

@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::global::Global;
 use crate::name::{self, Name};
 use crate::print;
+use crate::print::terminal::inline;
 use crate::progress::Progress;
 
 /// Command-line arguments.
@@ -36,6 +37,7 @@ impl Defrag {
             let status = client.status(&endpoint).await?;
             let (used, total) = (status.db_size_in_use, status.db_size);
             let (free, total) = (print::size(total.saturating_sub(used)), print::size(total));
+            let endpoint = inline(endpoint);
             change.push_str(&format!("\n  {endpoint}: about {free} of {total} are unused"));
         }
         Ok(change)
@@ -59,6 +61,7 @@ impl Defrag {
             let took = start.elapsed();
             match answer {
                 Ok(_) => {
+                    let endpoint = inline(endpoint);
                     let line =
                         format!("Finished defragmenting etcd member[{endpoint}]. took {took:?}\n");
                     if let std::ops::ControlFlow::Break(end) = print::now(line.as_bytes())? {

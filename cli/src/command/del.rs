@@ -13,6 +13,7 @@ use super::{Outcome, get};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::print::{MESSAGE_FORMATS, Reply};
+use crate::progress::note;
 use crate::{name, shell, terminal};
 
 /// How long the warning before a range deletion leaves to interrupt it; as in etcdctl 3.6.
@@ -95,12 +96,12 @@ impl Range {
             && !self.range
             && stderr().is_terminal()
         {
-            eprintln!(
+            note(&format!(
                 "Warning: this deletes every key from {} up to, but not including, {}. Press Ctrl-C to cancel; \
                  use --range to skip this warning.",
                 first.display(),
                 end.display()
-            );
+            ));
             tokio::time::sleep(SECOND_THOUGHT).await;
         }
     }
@@ -125,7 +126,7 @@ async fn confirm(client: &Client, request: &DeleteRangeRequest) -> Result<(), Fa
         }
         Err(error) => return Err(error.into()),
     };
-    eprintln!("This deletes {description}");
+    format!("This deletes {description}").lines().for_each(note);
     match terminal::agrees("Delete them?").await? {
         true => Ok(()),
         false => Err(Failure::error("nothing was deleted, because the answer was not yes")),
@@ -138,11 +139,10 @@ fn way_back(request: &DeleteRangeRequest, response: &DeleteRangeResponse) -> Opt
     let prefix = common_prefix(&request.key, &request.range_end);
     // `undelete` takes a key with a slash at its end for a prefix.
     let is_one = request.range_end.is_empty() || prefix.ends_with(b"/");
-    let (prefix, flag) = (shell::word(&prefix), if is_one { "" } else { " --prefix" });
-    (response.deleted > 0).then(|| {
-        let at = revision - 1;
-        format!("To bring back what was deleted: kvctl undelete {prefix}{flag} --at {at}")
-    })
+    let flags = format!("{}--at {}", if is_one { "" } else { "--prefix " }, revision - 1);
+    let arguments = shell::with_flags(&prefix, &flags);
+    (response.deleted > 0)
+        .then(|| format!("To bring back what was deleted: kvctl undelete {arguments}"))
 }
 
 #[cfg(test)]

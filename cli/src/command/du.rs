@@ -9,7 +9,7 @@ use kvd_client::proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use super::Outcome;
-use super::hierarchy::{Below, Hierarchy};
+use super::hierarchy::{Below, Hierarchy, next_limit};
 use crate::failure::Failure;
 use crate::global::{Format, Global};
 use crate::print::{self, own_json, size, terminal};
@@ -21,11 +21,8 @@ Examples:
   kvctl du --depth 2 /registry
   kvctl du /registry | sort -n -k 2";
 
-/// Number of keys in the first request, and the maximum.
+/// Number of keys in the first request.
 const KEYS: u32 = 100;
-const KEYS_MAX: u32 = 1000;
-/// The size of a response that the next request aims at.
-const PAGE_BYTES: u64 = 4 << 20;
 
 /// Count the keys in each folder, and the bytes of keys and values
 ///
@@ -75,9 +72,10 @@ impl Du {
             let Some(page) = pages.next().await? else { break };
             read += page.len();
             progress.says(&format!("reading keys, {read} so far"));
-            let complete: Vec<Folder> = page.iter().flat_map(|kv| usage.add(kv)).collect();
-            if let ControlFlow::Break(outcome) = print::now(&shown(global, &complete))? {
-                return Ok(outcome);
+            for complete in page.iter().map(|kv| usage.add(kv)).filter(|it| !it.is_empty()) {
+                if let ControlFlow::Break(outcome) = print::now(&shown(global, &complete))? {
+                    return Ok(outcome);
+                }
             }
             let Some(last) = page.last() else { break };
             request.key = [&last.key, [0].as_slice()].concat().into();
@@ -86,13 +84,6 @@ impl Du {
         }
         Ok(Outcome::printed(shown(global, &usage.finish())))
     }
-}
-
-/// The number of keys in the next request, from the size of the last response.
-fn next_limit(limit: u32, bytes: u64) -> u32 {
-    let wanted = u64::from(limit) * PAGE_BYTES / bytes.max(1);
-    let most = KEYS_MAX.min(limit.saturating_mul(2));
-    u32::try_from(wanted).unwrap_or(most).clamp(1, most)
 }
 
 fn bytes(kv: &KeyValue) -> u64 {
@@ -197,14 +188,5 @@ mod tests {
             [row("/a/b/", 2, 36), row("/a/d/", 1, 16), row("/a/", 4, 66), row("", 5, 78)]
         );
         assert_eq!(usage("/none", 1, &[]), [row("/none/", 0, 0)]);
-    }
-
-    #[test]
-    fn pages_grow_slowly_and_shrink_at_once() {
-        assert_eq!(next_limit(100, 1000), 200);
-        assert_eq!(next_limit(800, 1000), KEYS_MAX);
-        assert_eq!(next_limit(1000, 100 * PAGE_BYTES), 10);
-        assert_eq!(next_limit(1, 100 * PAGE_BYTES), 1);
-        assert_eq!(next_limit(1, 0), 2);
     }
 }

@@ -11,7 +11,7 @@ use kvd_client::{FROM_KEY, prefix_range};
 use super::{Outcome, bytes_of, get_stream};
 use crate::failure::Failure;
 use crate::global::{Format, Global};
-use crate::print::{MESSAGE_FORMATS, Reply};
+use crate::print::{self, MESSAGE_FORMATS, Reply};
 use crate::quote::quote;
 
 const EXAMPLES: &str = "\
@@ -109,7 +109,8 @@ impl Get {
         let key = request.key.clone();
         let found = global.client()?.range(request).await?.kvs.pop();
         let missing = || Failure::error(format!("there is no key {}", quote(&key)));
-        Ok(Outcome::printed(found.ok_or_else(missing)?.value))
+        let _closed = print::raw(&found.ok_or_else(missing)?.value)?;
+        Ok(Outcome::printed(""))
     }
 
     /// The request as an operation of a transaction.

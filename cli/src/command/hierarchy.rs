@@ -16,8 +16,16 @@ use crate::failure::Failure;
 /// Numbers of keys in the first request, and the maximum. Each request asks for twice as many as the last one: the
 /// first ones are cheap, and later ones reach over many small folders. A request that ends in a large folder reads the
 /// rest in vain.
-const PAGE_MIN: i64 = 16;
-const PAGE_MAX: i64 = 1000;
+const PAGE_MIN: u32 = 16;
+const PAGE_MAX: u32 = 1000;
+
+/// The size of a response that the next request aims at.
+const PAGE_BYTES: u64 = 4 << 20;
+
+/// Maximum number of folders that a key is in, below the root. Further separators are part of the key's last name.
+/// `tree` indents each level and `du` prints each folder's whole name, so without a limit their output would grow with
+/// the square of a key's length.
+const LEVELS_MAX: usize = 64;
 
 /// The part of the hierarchy that a command is about.
 #[derive(Args)]
@@ -25,7 +33,7 @@ pub(super) struct Below {
     /// Only the keys in this folder; a separator is added if it is missing
     #[arg(value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// Text between the parts of a key
+    /// Text between the parts of a key; only the first 64 levels are told apart
     #[arg(long, value_name = "TEXT", default_value = "/")]
     separator: OsString,
 }
@@ -81,7 +89,15 @@ impl Hierarchy {
             end += windows.position(|window| window == separator)? + separator.len();
             Some(end)
         })
+        .take(LEVELS_MAX)
     }
+}
+
+/// The number of keys in the next request, from the size of the last response.
+pub(super) fn next_limit(limit: u32, bytes: u64) -> u32 {
+    let wanted = u64::from(limit) * PAGE_BYTES / bytes.max(1);
+    let most = PAGE_MAX.min(limit.saturating_mul(2));
+    u32::try_from(wanted).unwrap_or(most).clamp(1, most)
 }
 
 /// A listing in progress. It skips the inside of the folders at the lowest level.
@@ -98,7 +114,7 @@ impl<'a> Listing<'a> {
     pub(super) fn new(hierarchy: &'a Hierarchy, depth: usize) -> Self {
         let (key, range_end) = hierarchy.range();
         let request = RangeRequest { key, range_end, ..Default::default() };
-        let next = RangeRequest { limit: PAGE_MIN, keys_only: true, ..request };
+        let next = RangeRequest { limit: PAGE_MIN.into(), keys_only: true, ..request };
         Self { hierarchy, depth: depth.max(1), next: Some(next), closed: None }
     }
 
@@ -128,7 +144,8 @@ impl<'a> Listing<'a> {
         let revision = response.header.unwrap_or_default().revision;
         self.next = self.next.take().zip(key).map(|(request, key)| {
             let revision = if request.revision == 0 { revision } else { request.revision };
-            let limit = PAGE_MAX.min(2 * request.limit);
+            let bytes = response.kvs.iter().map(|kv| kv.key.len() as u64).sum();
+            let limit = next_limit(u32::try_from(request.limit).unwrap_or(PAGE_MAX), bytes).into();
             RangeRequest { key, revision, limit, ..request }
         });
         entries
@@ -196,6 +213,15 @@ mod tests {
         let (entries, read) = list(&keys, &hierarchy("", "/"), 1);
         assert_eq!(names(&entries), ["a/", "b/", "c", "d/"]);
         assert!(read < 100, "{read} keys");
+    }
+
+    #[test]
+    fn pages_grow_slowly_and_shrink_at_once() {
+        assert_eq!(next_limit(100, 1000), 200);
+        assert_eq!(next_limit(800, 1000), PAGE_MAX);
+        assert_eq!(next_limit(1000, 100 * PAGE_BYTES), 10);
+        assert_eq!(next_limit(1, 100 * PAGE_BYTES), 1);
+        assert_eq!(next_limit(1, 0), 2);
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod past;
 
 use std::ffi::OsString;
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use clap::Args;
 use kvd_client::proto::mvccpb::Event;
@@ -22,6 +23,10 @@ Examples:
   kvctl put /config/color blue && kvctl history /config/color
   kvctl history /config/color --diff
   kvctl history /config/color -o json | jq .kv.mod_revision";
+
+/// How long the search for the shortest difference of two values may take; it needs quadratic time at worst. After this
+/// time, the remaining lines are shown as replaced.
+const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Show all revisions of a key that are not compacted, oldest first
 ///
@@ -94,7 +99,7 @@ fn difference(previous: Option<&Event>, event: &Event) -> Vec<u8> {
         if value.is_empty() || value.ends_with('\n') { value } else { value + "\n" }
     };
     let (old, new) = (previous.map(text).unwrap_or_default(), text(event));
-    let diff = TextDiff::from_lines(&old, &new);
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
     diff.unified_diff().to_string().into_bytes()
 }
 

@@ -18,6 +18,7 @@ use super::{Outcome, number, preview};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::print::{ALL_FORMATS, CHANGE_FORMATS, Reply};
+use crate::shell;
 
 /// Command-line arguments.
 #[derive(Args)]
@@ -210,7 +211,7 @@ fn new_name(arguments: &[String]) -> Result<&String, Failure> {
 fn too_many(arguments: &[String]) -> String {
     let is_url = |word: &&String| word.to_lowercase().starts_with("http");
     let urls = arguments.iter().filter(is_url);
-    let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
+    let hints = urls.map(|url| format!(", did you mean --peer-urls={}", shell::urls(url)));
     format!("too many arguments{}", hints.collect::<String>())
 }
 

@@ -276,8 +276,8 @@ impl Outcome {
 
     pub(crate) fn failed(stdout: Vec<u8>, failure: Failure) -> Self {
         let text = format!("Error: {}", failure.text);
-        let stderr = failure.detail.into_iter().chain([text]).collect();
-        Self { stdout, stderr, code: failure.code }
+        let lines = failure.detail.iter().chain([&text]).flat_map(|text| text.split('\n'));
+        Self { stdout, stderr: lines.map(str::to_owned).collect(), code: failure.code }
     }
 }
 

@@ -5,6 +5,7 @@
 use super::{Action, Outcome};
 use crate::failure::Failure;
 use crate::global::{Format, Global};
+use crate::print::terminal::inline;
 
 impl Action {
     /// Says what the command would change, and changes nothing.
@@ -29,14 +30,14 @@ impl Action {
             Self::Del(command) => command.preview(global).await,
             Self::Txn(command) => command.preview(global).await,
             Self::Compaction(command) => command.preview(global).await,
-            Self::Member(command) => command.preview(global).await,
-            Self::MoveLeader(command) => command.preview(global).await,
+            Self::Member(command) => command.preview(global).await.map(inline),
+            Self::MoveLeader(command) => command.preview(global).await.map(inline),
             Self::Alarm(command) => command.preview(global).await,
             Self::Defrag(command) => command.preview(global).await,
             Self::Downgrade(command) => command.preview(global).await,
-            Self::Auth(command) => command.preview(global).await,
-            Self::User(command) => command.preview(global).await,
-            Self::Role(command) => command.preview(global).await,
+            Self::Auth(command) => command.preview(global).await.map(inline),
+            Self::User(command) => command.preview(global).await.map(inline),
+            Self::Role(command) => command.preview(global).await.map(inline),
             Self::Lease(command) => command.preview(global).await,
             _ => Err(refused()),
         }

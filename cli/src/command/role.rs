@@ -16,6 +16,7 @@ use super::user::only;
 use super::{Outcome, bytes_of, preview};
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::print::terminal::inline;
 use crate::print::{AuthReply, MESSAGE_FORMATS, Reply};
 
 /// Command-line arguments.
@@ -112,7 +113,7 @@ impl Role {
                 }
                 global.allow(&MESSAGE_FORMATS)?;
                 let answer = global.client()?.role_list(AuthRoleListRequest {}).await?;
-                let reply = AuthReply::done(answer.roles.join("\n"), &answer, answer.header);
+                let reply = AuthReply::listed(&answer.roles, &answer, answer.header);
                 reply.with_names("roles", &answer.roles)
             }
             RoleCommand::GrantPermission { arguments, keys } => {
@@ -255,40 +256,36 @@ impl Keys {
 
 /// Formats a role with its permissions.
 pub(super) fn reply(role: &str, found: &AuthRoleGetResponse) -> AuthReply {
-    let mut text = format!("Role {role}");
+    let mut text = format!("Role {}", inline(role));
     for (title, kind) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
         text.push_str(&format!("\n{title}"));
         let allows = |one: &&Permission| [kind, Type::Readwrite].contains(&one.perm_type());
         for permission in found.perm.iter().filter(allows) {
             let Permission { key, range_end, .. } = permission;
             text.push_str(&match range_end.is_empty() {
-                true => format!("\n\t{}", shown(key)),
+                true => format!("\n\t{}", inline(key)),
                 false if !key.is_empty() && prefix_end(key) == range_end => {
-                    format!("\n\t{} (prefix {})", interval(key, range_end), shown(key))
+                    format!("\n\t{} (prefix {})", interval(key, range_end), inline(key))
                 }
                 false => format!("\n\t{}", interval(key, range_end)),
             });
         }
     }
-    AuthReply::done(text, found, found.header).with_permissions(&found.perm)
+    AuthReply::shown(text, found, found.header).with_permissions(&found.perm)
 }
 
 fn described(key: &[u8], end: &[u8]) -> String {
     match end.is_empty() {
-        true => format!("key {}", shown(key)),
+        true => format!("key {}", inline(key)),
         false => format!("range {}", interval(key, end)),
     }
 }
 
 fn interval(key: &[u8], end: &[u8]) -> String {
     match end {
-        b"\0" => format!("[{}, <open ended>", shown(key)),
-        end => format!("[{}, {})", shown(key), shown(end)),
+        b"\0" => format!("[{}, <open ended>", inline(key)),
+        end => format!("[{}, {})", inline(key), inline(end)),
     }
-}
-
-fn shown(key: &[u8]) -> String {
-    String::from_utf8_lossy(key).into_owned()
 }
 
 fn text(name: &OsString) -> Result<String, Failure> {

@@ -111,11 +111,14 @@ impl Undelete {
 
 /// The next deleted keys, without values.
 async fn deleted(changes: &mut Changes) -> Result<Vec<KeyValue>, Failure> {
-    let mut deleted = Vec::new();
+    let (mut deleted, mut bytes) = (Vec::new(), 0);
+    // One transaction reads them, and must have room for the last key.
     while deleted.len() < KEYS
+        && bytes < BYTES / 2
         && let Some(change) = changes.next().await?
     {
         if let Change { before: Some(kv), after: None } = change {
+            bytes += kv.key.len();
             deleted.push(kv);
         }
     }

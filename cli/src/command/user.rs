@@ -105,7 +105,7 @@ impl User {
                 }
                 global.allow(&CHANGE_FORMATS)?;
                 let answer = global.client()?.user_list(AuthUserListRequest {}).await?;
-                let reply = AuthReply::done(answer.users.join("\n"), &answer, answer.header);
+                let reply = AuthReply::listed(&answer.users, &answer, answer.header);
                 reply.with_names("users", &answer.users)
             }
             UserCommand::Passwd { arguments, interactive } => {
@@ -250,11 +250,12 @@ async fn get(global: &Global, name: String, detail: bool) -> Result<Outcome, Fai
     let answer = client.user_get(AuthUserGetRequest { name: name.clone() }).await?;
     let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
     let detail = detail && global.format == Format::Simple;
-    let text = match detail {
-        true => format!("User: {name}"),
-        false => format!("User: {name}\nRoles:{roles}"),
-    };
-    let reply = AuthReply::done(text, &answer, answer.header).with_names("roles", &answer.roles);
+    let mut lines = vec![format!("User: {name}")];
+    if !detail {
+        lines.push(format!("Roles:{roles}"));
+    }
+    let reply =
+        AuthReply::listed(&lines, &answer, answer.header).with_names("roles", &answer.roles);
     let mut printed = Reply::Auth(reply).print(global);
     if detail {
         for role in &answer.roles {

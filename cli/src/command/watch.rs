@@ -24,6 +24,7 @@ use super::{Outcome, bytes_of, number};
 use crate::failure::Failure;
 use crate::global::{Format, Global};
 use crate::print::{self, MESSAGE_FORMATS, Reply};
+use crate::progress::note;
 use crate::switches;
 
 mod resumed;
@@ -102,7 +103,7 @@ impl Watch {
                     break;
                 }
                 Err(error) => {
-                    eprintln!("watch was canceled ({error})");
+                    note(&format!("watch was canceled ({error})"));
                     break;
                 }
             };
@@ -217,9 +218,9 @@ impl<'a> Session<'a> {
         let shown = String::from_utf8_lossy(line);
         let words = words(line).unwrap_or_default();
         match words.first().map(Vec::as_slice) {
-            None => eprintln!("Invalid command: {shown} (watch and progress supported)"),
+            None => note(&format!("Invalid command: {shown} (watch and progress supported)")),
             Some(b"watch") if words.len() == 1 && self.environment.key.is_none() => {
-                eprintln!("Invalid command {shown} (command type or key is not provided)");
+                note(&format!("Invalid command {shown} (command type or key is not provided)"));
             }
             Some(b"watch") => {
                 let watch = parse(&words[1..])?;
@@ -227,7 +228,7 @@ impl<'a> Session<'a> {
                 let revision = watch.revision().map_err(|failure| failure.into_bad_args())?;
                 match watch.wanted(&self.environment, revision, separator_last)? {
                     Ok(wanted) => self.ask(wanted).await?,
-                    Err(reason) => eprintln!("Invalid command {shown} ({reason})"),
+                    Err(reason) => note(&format!("Invalid command {shown} ({reason})")),
                 }
             }
             // Without watches, there is no stream to ask.
@@ -236,7 +237,7 @@ impl<'a> Session<'a> {
                     stream.request_progress().await?;
                 }
             }
-            Some(_) => eprintln!("Invalid command {shown} (only support watch)"),
+            Some(_) => note(&format!("Invalid command {shown} (only support watch)")),
         }
         Ok(())
     }
@@ -289,7 +290,7 @@ impl<'a> Session<'a> {
     /// The watches end with their stream; the next watch opens a new one.
     fn lose(&mut self, reason: &str) {
         for _ in 0..self.watches.len() + self.asked.len() {
-            eprintln!("watch was canceled ({reason})");
+            note(&format!("watch was canceled ({reason})"));
         }
         self.watches.clear();
         self.asked.clear();
@@ -345,7 +346,7 @@ fn end(
     reason: &kvd_client::WatchEnd,
     response: WatchResponse,
 ) -> Result<ControlFlow<Outcome>, Failure> {
-    eprintln!("watch was canceled ({reason})");
+    note(&format!("watch was canceled ({reason})"));
     let never_was = WatchResponse { canceled: true, ..Default::default() };
     let response = if response.created { never_was } else { response };
     print::now(&Reply::Watch(response).print(global))

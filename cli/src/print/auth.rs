@@ -5,6 +5,7 @@ use kvd_client::proto::etcdserverpb::ResponseHeader;
 use prost::Message;
 use serde_json::Value;
 
+use super::terminal::inline;
 use crate::quote::quote;
 
 /// An answer to print.
@@ -21,15 +22,33 @@ pub(crate) struct AuthReply {
 }
 
 impl AuthReply {
-    /// An answer without further fields.
+    /// An answer without further fields, whose text is one line.
     pub(crate) fn done(
-        text: impl Into<String>,
+        line: impl AsRef<str>,
+        answer: &impl Message,
+        header: Option<ResponseHeader>,
+    ) -> Self {
+        Self::shown(inline(line.as_ref()), answer, header)
+    }
+
+    /// The same with several lines.
+    pub(crate) fn listed(
+        lines: &[String],
+        answer: &impl Message,
+        header: Option<ResponseHeader>,
+    ) -> Self {
+        Self::shown(lines.iter().map(inline).collect::<Vec<_>>().join("\n"), answer, header)
+    }
+
+    /// The same with a text whose foreign parts have passed [`inline`].
+    pub(crate) fn shown(
+        text: String,
         answer: &impl Message,
         header: Option<ResponseHeader>,
     ) -> Self {
         let (fields, permissions, lines) = Default::default();
         let encoded = answer.encode_to_vec();
-        Self { text: text.into(), header, fields, permissions, encoded, lines }
+        Self { text, header, fields, permissions, encoded, lines }
     }
 
     pub(crate) fn with_names(mut self, field: &'static str, names: &[String]) -> Self {

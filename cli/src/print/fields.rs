@@ -10,6 +10,7 @@ use kvd_client::proto::etcdserverpb::{
 use kvd_client::proto::mvccpb::KeyValue;
 use kvd_offline::Checked;
 
+use super::terminal::inline;
 use super::{EndpointHash, EndpointHealth, EndpointStatus, Reply, is_since_3_6, took};
 use crate::name;
 use crate::quote::quote;
@@ -96,7 +97,7 @@ impl Out {
         self.field("Revision", checked.revision);
         self.field("Keys", checked.keys);
         self.field("Size", checked.size_bytes);
-        version.iter().for_each(|version| self.field("Version", version));
+        version.iter().for_each(|version| self.field("Version", inline(version)));
     }
 
     fn field(&mut self, name: &str, value: impl Display) {
@@ -226,7 +227,7 @@ impl Out {
         self.field("RaftIndex", status.raft_index);
         self.field("RaftTerm", status.raft_term);
         self.field("RaftAppliedIndex", status.raft_applied_index);
-        self.field("Errors", format!("[{}]", status.errors.join(" ")));
+        self.field("Errors", format!("[{}]", inline(status.errors.join(" "))));
         self.text("Endpoint", &at.endpoint);
         if later {
             let downgrade = status.downgrade_info.clone().unwrap_or_default();
@@ -253,7 +254,7 @@ impl Out {
         self.text("Endpoint", &at.endpoint);
         self.field("Health", at.error.is_none());
         self.field("Took", took(at));
-        self.field("Error", at.error.as_deref().unwrap_or_default());
+        self.field("Error", inline(at.error.as_deref().unwrap_or_default()));
         self.end();
     }
 }

@@ -13,7 +13,7 @@ use kvd_client::proto::etcdserverpb::{
 use kvd_client::proto::mvccpb::{Event, KeyValue};
 use kvd_offline::Checked;
 
-use super::{EndpointHealth, Reply, backups, progress, took};
+use super::{EndpointHealth, Reply, backups, progress, terminal, took};
 use crate::name;
 use crate::quote::base64;
 
@@ -79,7 +79,7 @@ pub(super) fn print(reply: &Reply, hex: bool) -> String {
         Reply::Snapshot { checked, version } => snapshot(checked, version.as_deref()),
     };
     text.push('\n');
-    text
+    terminal::json(text)
 }
 
 fn snapshot(checked: &Checked, version: Option<&str>) -> String {

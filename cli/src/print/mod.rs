@@ -177,6 +177,11 @@ impl Reply {
 
 /// Prints immediately, for commands that continue. Breaks when the reader has closed the pipe.
 pub(crate) fn now(bytes: &[u8]) -> Result<ControlFlow<Outcome>, Failure> {
+    raw(&terminal::stdout(bytes))
+}
+
+/// Like [`now`], but a terminal also gets the bytes unchanged.
+pub(crate) fn raw(bytes: &[u8]) -> Result<ControlFlow<Outcome>, Failure> {
     let mut stdout = io::stdout().lock();
     match aside(|| stdout.write_all(bytes).and_then(|()| stdout.flush())) {
         Ok(()) => Ok(ControlFlow::Continue(())),
@@ -210,17 +215,19 @@ struct Columns {
 
 /// `None` if the reply is not a list.
 fn columns(reply: &Reply) -> Option<Columns> {
-    match reply {
-        Reply::Members(list) => Some(member_columns(&list.members)),
-        Reply::Statuses(list) => Some(status_columns(list)),
-        Reply::Hashes(list) => Some(hash_columns(list)),
-        Reply::Healths(list) => Some(health_columns(list)),
-        Reply::Progress(reply) => Some(progress::columns(reply)),
-        Reply::Snapshot { checked, version } => Some(snapshot_columns(checked, version.as_deref())),
-        Reply::FileHash(hash) => Some(file_hash_columns(hash)),
-        Reply::Backups(chains) => Some(backups::columns(chains)),
-        _ => None,
-    }
+    let mut columns = match reply {
+        Reply::Members(list) => member_columns(&list.members),
+        Reply::Statuses(list) => status_columns(list),
+        Reply::Hashes(list) => hash_columns(list),
+        Reply::Healths(list) => health_columns(list),
+        Reply::Progress(reply) => progress::columns(reply),
+        Reply::Snapshot { checked, version } => snapshot_columns(checked, version.as_deref()),
+        Reply::FileHash(hash) => file_hash_columns(hash),
+        Reply::Backups(chains) => backups::columns(chains),
+        _ => return None,
+    };
+    columns.rows.iter_mut().flatten().for_each(|cell| *cell = terminal::inline(&*cell));
+    Some(columns)
 }
 
 fn member_columns(members: &[Member]) -> Columns {

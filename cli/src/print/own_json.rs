@@ -10,7 +10,7 @@ use kvd_client::proto::etcdserverpb::{
 use kvd_client::proto::mvccpb::{Event, KeyValue};
 use serde_json::{Map, Value, json};
 
-use super::{AuthReply, EndpointHash, EndpointStatus, Reply};
+use super::{AuthReply, EndpointHash, EndpointStatus, Reply, terminal};
 use crate::quote::base64;
 
 pub(super) fn print(reply: &Reply) -> String {
@@ -72,15 +72,7 @@ pub(super) fn print(reply: &Reply) -> String {
 /// A line with a JSON value. Control characters that JSON allows in strings are escaped too, because a terminal may
 /// obey them.
 pub(crate) fn line(value: &Value) -> String {
-    let mut line = String::new();
-    for character in value.to_string().chars() {
-        match character {
-            '\u{7f}'..='\u{9f}' => line.push_str(&format!("\\u{:04x}", u32::from(character))),
-            _ => line.push(character),
-        }
-    }
-    line.push('\n');
-    line
+    terminal::json(terminal::escape_json(&format!("{value}\n"), char::is_control))
 }
 
 /// An object of bytes: a field `name` with text, or `name_b64` if the bytes are not UTF-8.

@@ -7,8 +7,9 @@ use kvd_client::proto::etcdserverpb::{
 };
 use kvd_client::proto::mvccpb::KeyValue;
 
+use super::terminal::inline;
 use super::{Reply, Shown, columns, took};
-use crate::quote::quote;
+use crate::shell;
 
 pub(super) fn print(reply: &Reply, shown: Shown) -> Vec<u8> {
     let mut out = Out { bytes: Vec::new(), shown };
@@ -39,7 +40,7 @@ pub(super) fn print(reply: &Reply, shown: Shown) -> Vec<u8> {
             for at in list.iter().filter(|at| at.error.is_none()) {
                 out.line(format!(
                     "{} is healthy: successfully committed proposal: took = {}",
-                    at.endpoint,
+                    inline(&at.endpoint),
                     took(at)
                 ));
             }
@@ -62,7 +63,7 @@ pub(super) fn print(reply: &Reply, shown: Shown) -> Vec<u8> {
             }
         }
         Reply::Downgrade { action, response } => {
-            let version = &response.version;
+            let version = inline(&response.version);
             out.line(format!("Downgrade {action} success, cluster version {version}"));
         }
         Reply::Members(_)
@@ -159,10 +160,10 @@ impl Out {
         };
         let all: Vec<String> = response.members.iter().flat_map(named).collect();
         self.line("");
-        self.line(format!("ETCD_NAME={}", quote(name.as_bytes())));
-        self.line(format!("ETCD_INITIAL_CLUSTER={}", quote(all.join(",").as_bytes())));
-        self.line(format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", quote(peer_urls.as_bytes())));
-        self.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
+        self.line(shell::variable("ETCD_NAME", name));
+        self.line(shell::variable("ETCD_INITIAL_CLUSTER", &all.join(",")));
+        self.line(shell::variable("ETCD_INITIAL_ADVERTISE_PEER_URLS", peer_urls));
+        self.line(shell::variable("ETCD_INITIAL_CLUSTER_STATE", "existing"));
     }
 
     fn txn(&mut self, response: &TxnResponse) {

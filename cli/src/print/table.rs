@@ -5,6 +5,10 @@ use super::{Columns, Reply, columns};
 /// Cells longer than this number of characters are wrapped at blanks, as in etcdctl's tables.
 const CELL_WIDTH_MAX: usize = 30;
 
+/// A cell that would need more lines than this gets a wider column. Each line is as wide as the table, so otherwise two
+/// long cells would make the output grow with the square of their length.
+const CELL_LINES_MAX: usize = 100;
+
 pub(super) fn print(reply: &Reply) -> String {
     columns(reply).map(|columns| draw(&columns)).unwrap_or_default()
 }
@@ -53,14 +57,15 @@ fn wrapped(cell: &str) -> Vec<String> {
     if width(cell) <= CELL_WIDTH_MAX {
         return vec![cell.to_owned()];
     }
-    let mut lines: Vec<String> = Vec::new();
+    let (mut lines, mut used, room) = (Vec::<String>::new(), 0, cell_width(cell));
     for word in cell.split(' ') {
+        used += 1 + width(word);
         match lines.last_mut() {
-            Some(line) if width(line) + 1 + width(word) <= cell_width(cell) => {
-                line.push(' ');
-                line.push_str(word);
+            Some(line) if used <= room => line.extend([" ", word]),
+            _ => {
+                lines.push(word.to_owned());
+                used = width(word);
             }
-            _ => lines.push(word.to_owned()),
         }
     }
     lines
@@ -69,7 +74,7 @@ fn wrapped(cell: &str) -> Vec<String> {
 /// A wrapped cell takes the full width even if its lines are shorter.
 fn cell_width(cell: &str) -> usize {
     let longest_word = cell.split(' ').map(width).max().unwrap_or(0);
-    width(cell).min(CELL_WIDTH_MAX.max(longest_word))
+    width(cell).min(CELL_WIDTH_MAX.max(longest_word).max(width(cell) / CELL_LINES_MAX))
 }
 
 fn shown(title: &str) -> String {
@@ -99,6 +104,14 @@ mod tests {
 +--------------+----+
 ";
         assert_eq!(draw(&columns), expected);
+    }
+
+    #[test]
+    fn long_cells_make_no_large_table() {
+        let cells = vec!["a ".repeat(10_000), "b".repeat(20_000)];
+        let table = draw(&Columns { titles: vec!["name", "url"], rows: vec![cells] });
+        assert_eq!(table.matches('a').count(), 10_000);
+        assert!(table.len() < 2 * CELL_LINES_MAX * 20_000, "{} bytes", table.len());
     }
 
     /// etcdctl 3.5.16 shows a member out of space like this, including the blank at the end.

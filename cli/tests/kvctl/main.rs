@@ -18,6 +18,7 @@ mod reads;
 mod serverless;
 mod streams;
 mod support;
+mod text;
 mod writes;
 
 use kvd_kit::cluster::Program;

@@ -14,6 +14,7 @@ use super::Outcome;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::held::Signals;
+use crate::shell;
 
 /// Check the speed and the memory of a cluster by writing to it
 #[derive(Args)]
@@ -127,6 +128,7 @@ async fn expect_none(client: &Client, prefix: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::invalid_input(format!(
-        "prefix {prefix:?} has keys. Delete with 'etcdctl del --prefix {prefix}' first"
+        "prefix {prefix:?} has keys. Delete with 'etcdctl del --prefix {}' first",
+        shell::word(prefix.as_bytes())
     )))
 }

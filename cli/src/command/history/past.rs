@@ -85,7 +85,7 @@ impl Past {
                     return Ok(None);
                 }
                 Ok(Some(Ok(Update::Resync { compacted }))) => return Ok(Some(compacted)),
-                Ok(Some(Err(end))) => return Err(Failure::error(end.to_string())),
+                Ok(Some(Err(end))) => return Err(end.into()),
                 Ok(None) => return Err(Failure::error("the watch has ended")),
                 Err(_) if Instant::now() < deadline => self.watch.request_progress(),
                 Err(_) => return Err(Failure::error("context deadline exceeded")),

@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::global::Global;
 use crate::held::Signals;
 use crate::print;
+use crate::print::terminal::inline;
 use crate::progress::Progress;
 
 mod process;
@@ -243,7 +244,8 @@ impl Joining {
         if self.told != what {
             what.clone_into(&mut self.told);
             // If the reader of stdout is gone, the member must still be added.
-            let _nobody_reads = print::now(format!("{} {what}\n", self.name).as_bytes())?;
+            let line = inline(format!("{} {what}", self.name)) + "\n";
+            let _nobody_reads = print::now(line.as_bytes())?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use kvd_client::proto::etcdserverpb::MemberListResponse;
 use super::Outcome;
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::shell;
 
 /// The first part of every token.
 const KIND: &str = "kvd1";
@@ -45,10 +46,12 @@ pub(super) struct Invitation {
 }
 
 impl Invitation {
-    /// An invitation to the cluster of these members. Members without a client URL are left out. If no member has one,
-    /// uses the endpoints that were asked.
+    /// An invitation to the cluster of these members. It has the first client URL of each member that a shell and the
+    /// token's parser read unchanged. If no member has one, it has the endpoints that were asked.
     fn to(list: MemberListResponse, asked: &[String]) -> Self {
-        let told = list.members.into_iter().filter_map(|it| it.client_ur_ls.into_iter().next());
+        let is_plain = |url: &String| shell::is_plain_url(url) && !url.contains(',');
+        let told =
+            list.members.into_iter().filter_map(|it| it.client_ur_ls.into_iter().find(is_plain));
         let mut endpoints: Vec<String> = told.collect();
         if endpoints.is_empty() {
             endpoints = asked.to_vec();

@@ -130,7 +130,7 @@ impl<'a> Copier<'a> {
                 "history is compacted up to revision {compacted}, but only revision {} is copied: {ANEW}",
                 self.leases.copied()
             ))),
-            Some(Err(end)) => Err(side.error(&end.to_string())),
+            Some(Err(end)) => Err(side.error(&Failure::from(end).text)),
             None => Err(side.error("the watch has ended")),
         }
     }

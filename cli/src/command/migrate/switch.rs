@@ -12,7 +12,7 @@ use super::side::Side;
 use super::state::{Doors, Next, next};
 use crate::command::Outcome;
 use crate::failure::Failure;
-use crate::progress::Progress;
+use crate::progress::{Progress, note};
 
 /// Pause between two looks at the old cluster.
 const LOOK: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ pub(super) async fn run(old: &Side, new: &Side, patience: Duration) -> Result<Ou
     let (mut doors, mut revision) = old.doors().await?;
     if doors == Doors::Open {
         compare_rights(old, new).await?;
-        eprintln!("comparing the history of both clusters");
+        note("comparing the history of both clusters");
         compare(old, new, wait_until_near(old, new).await?).await?;
         // That takes seconds if there are millions of keys.
         wait_until_near(old, new).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_client::proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
-use kvd_client::{Client, Error, EtcdError, Txn, Update, WatchEnd};
+use kvd_client::{Client, Error, EtcdError, Txn, Update};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::changes::{Change, groups, of_events};
@@ -231,7 +231,7 @@ impl Copier {
                 }
                 Some(Ok(Update::Progress { revision })) => self.pass(revision, until).await,
                 Some(Ok(Update::Resync { .. })) => return Ok(End::Unclear),
-                Some(Err(end)) => return Err(ended(&end)),
+                Some(Err(end)) => return Err(end.into()),
                 None => return Err(Failure::error("the watch has ended")),
             };
             match copied {
@@ -322,10 +322,6 @@ async fn identify(client: &Client, key: Bytes) -> Result<(u64, i64), Error> {
 /// Whether history or a lease is gone that the copy needed.
 fn is_solved_by_comparison(error: &Error) -> bool {
     matches!(error, Error::Etcd(EtcdError::Compacted | EtcdError::LeaseNotFound))
-}
-
-fn ended(end: &WatchEnd) -> Failure {
-    Failure::error(end.to_string())
 }
 
 /// Repeats a request until the cluster answers. All requests of a mirror may be executed twice.

@@ -10,6 +10,7 @@ use super::part_file::PartFile;
 use crate::command::Outcome;
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::print::terminal::inline;
 use crate::progress::Progress;
 
 pub(super) async fn run(global: &Global, path: &Path) -> Result<Outcome, Failure> {
@@ -31,7 +32,7 @@ pub(super) async fn run(global: &Global, path: &Path) -> Result<Outcome, Failure
     let version = save(&client, endpoint, path).await?;
     let mut printed = format!("Snapshot saved at {}\n", path.display());
     if !version.is_empty() {
-        printed.push_str(&format!("Server version {version}\n"));
+        printed.push_str(&format!("Server version {}\n", inline(version)));
     }
     Ok(Outcome::printed(printed))
 }

@@ -67,8 +67,7 @@ impl Trace {
             match report {
                 Ok(of_member) => steps.extend(of_member),
                 Err(failure) => {
-                    let name = global.shown().key(member.name.as_bytes());
-                    let name = String::from_utf8_lossy(&name).into_owned();
+                    let name = &member.name;
                     stderr.push(format!("{name} did not report its steps: {}", failure.text));
                 }
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::print::own_json;
+use crate::print::terminal::inline;
 
 /// Characters of the time line.
 const WIDTH: u32 = 40;
@@ -64,8 +65,10 @@ impl Traced {
         let mut text = format!("OK: revision {} after {:.2} ms\n", self.revision, in_ms(self.took));
         for (step, name) in self.steps.iter().zip(&names) {
             let bar = bar(step, end);
-            let (label, begun, took) = (&step.name, in_ms(step.begun), in_ms(step.took));
-            text += &format!("{name:widest$}  {label:8} {begun:8.2} ms + {took:6.2} ms  {bar}\n");
+            let (label, begun, took) = (inline(&step.name), in_ms(step.begun), in_ms(step.took));
+            // A width in a format panics above 65,535.
+            let blanks = " ".repeat(widest - name.chars().count());
+            text += &format!("{name}{blanks}  {label:8} {begun:8.2} ms + {took:6.2} ms  {bar}\n");
         }
         text.into_bytes()
     }

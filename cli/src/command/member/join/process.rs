@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::Host;
 use crate::command::execute::{ending, not_started};
 use crate::failure::Failure;
+use crate::shell;
 
 /// The default port for clients.
 const CLIENT_PORT: &str = "2379";
@@ -55,11 +56,7 @@ fn listened(url: &str) -> String {
 
 /// The flags quoted for a shell.
 pub(super) fn shown(flags: &[String]) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,[]@%+".contains(c);
-    let quoted = flags.iter().map(|flag| match flag.chars().all(is_plain) {
-        true => flag.clone(),
-        false => format!("'{}'", flag.replace('\'', r"'\''")),
-    });
+    let quoted = flags.iter().map(|flag| shell::urls(flag));
     let words: Vec<String> = ["kvd".to_owned()].into_iter().chain(quoted).collect();
     words.join(" ")
 }
