@@ -1,7 +1,8 @@
 //! Backups that a cluster writes by itself: lists them, and fetches the one from which a moment comes back.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
@@ -69,8 +70,15 @@ async fn fetch(
     let beside = data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     let beside = beside.unwrap_or(Path::new("."));
     fs::create_dir_all(beside).with_context(|| beside.display().to_string())?;
-    let folder = tempfile::Builder::new().prefix(".kvctl-restore-").tempdir_in(beside)?;
-    let fetched = |name: &str| File::create_new(folder.path().join(name));
+    // The files are decrypted, and contain every stored secret.
+    let private = Permissions::from_mode(0o700);
+    let folder = tempfile::Builder::new()
+        .prefix(".kvctl-restore-")
+        .permissions(private)
+        .tempdir_in(beside)?;
+    let fetched = |name: &str| {
+        File::options().write(true).create_new(true).mode(0o600).open(folder.path().join(name))
+    };
     let mut snapshot = fetched("snapshot.db")?;
     repository.snapshot(chain, |bytes| Ok(snapshot.write_all(bytes)?)).await?;
     let mut journal = Journal { parts: Vec::new(), until: moment };

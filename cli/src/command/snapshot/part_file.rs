@@ -20,8 +20,9 @@ impl PartFile {
         let mut part = OsString::from(path);
         part.push(".part");
         let part = PathBuf::from(part);
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+        // An existing file would keep its mode and its readers. If it cannot be removed, creating the new one fails.
+        let _usually_absent = fs::remove_file(&part);
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
         Ok(Self { file, part, path: path.to_owned(), is_finished: false })
     }
 
