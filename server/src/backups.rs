@@ -125,7 +125,7 @@ impl Backups {
         repository.check(&chain).await?;
         self.meters.checked(now());
         tracing::info!(name = chain.name(), "wrote and checked a backup");
-        self.remove_outdated(&repository).await?;
+        self.maintain(&repository).await?;
         let (last, bytes) = (snapshot.at.index, Vec::new());
         let mut journal = Journal { last, bytes, due: Instant::now() + JOURNAL_PAUSE };
         while self.node.leads() && Instant::now() < due {
@@ -184,9 +184,14 @@ impl Backups {
         self.meters.reaches(time);
     }
 
-    async fn remove_outdated(&self, repository: &Repository) -> anyhow::Result<()> {
+    /// Makes all chains private, and removes the outdated ones.
+    async fn maintain(&self, repository: &Repository) -> anyhow::Result<()> {
         let oldest = now().checked_sub(self.config.kept).unwrap_or(SystemTime::UNIX_EPOCH);
         let chains = repository.chains().await?;
+        if let Err(error) = repository.make_private(&chains) {
+            let error = format!("{error:#}");
+            tracing::warn!(error, "other users of this host may be able to read backups");
+        }
         for chain in outdated(&chains, oldest) {
             repository.remove(chain).await?;
             tracing::info!(name = chain.name(), "removed an outdated backup");

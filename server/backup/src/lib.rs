@@ -11,6 +11,7 @@
 //! moment since a chain's snapshot comes back by applying the entries of its journal to the snapshot.
 
 mod chain;
+mod private;
 mod repository;
 mod seal;
 

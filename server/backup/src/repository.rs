@@ -1,7 +1,6 @@
 //! The place of the backups: a folder, or a bucket of an object store that speaks S3's protocol.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -18,6 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 use url::Url;
 
 use crate::chain::{Chain, Part, SNAPSHOT};
+use crate::private;
 use crate::seal::{Key, Opener, Sealer};
 
 /// Bytes of the SHA-256 at the end of a snapshot.
@@ -28,6 +28,8 @@ const HASH_BYTES: usize = 32;
 pub struct Repository {
     store: Arc<dyn ObjectStore>,
     root: Path,
+    /// The folder, unless this is an object store.
+    folder: Option<PathBuf>,
     key: Option<Key>,
 }
 
@@ -35,28 +37,24 @@ impl Repository {
     /// Opens `file:///folder` or `s3://bucket/folder`. The variables `AWS_…` say how to reach the object store.
     pub fn open(url: &str, key: Option<Key>) -> anyhow::Result<Self> {
         let parsed = Url::parse(url).with_context(|| format!("{url:?} is not a URL"))?;
-        let (store, root): (Arc<dyn ObjectStore>, Path) = match parsed.scheme() {
+        let (store, root, folder): (Arc<dyn ObjectStore>, _, _) = match parsed.scheme() {
             "file" => {
                 let folder = parsed.to_file_path();
                 let folder = folder.map_err(|()| anyhow!("{url:?} has no path on this host"))?;
                 // Only its owner may read a new folder, because backups contain every stored secret.
-                DirBuilder::new()
-                    .recursive(true)
-                    .mode(0o700)
-                    .create(&folder)
-                    .with_context(|| format!("cannot create {}", folder.display()))?;
-                let files = LocalFileSystem::new_with_prefix(folder)?;
+                private::create(&folder)?;
+                let files = LocalFileSystem::new_with_prefix(&folder)?;
                 let files = files.with_fsync(true).with_automatic_cleanup(true);
-                (Arc::new(files), Path::default())
+                (Arc::new(files), Path::default(), Some(folder))
             }
             "s3" => {
                 use_ring();
                 let bucket = AmazonS3Builder::from_env().with_url(url).build()?;
-                (Arc::new(bucket), Path::from_url_path(parsed.path())?)
+                (Arc::new(bucket), Path::from_url_path(parsed.path())?, None)
             }
             other => bail!("{url:?} must begin with file:// or s3://, not {other}://"),
         };
-        Ok(Self { store, root, key })
+        Ok(Self { store, root, folder, key })
     }
 
     /// All chains, the oldest first.
@@ -88,7 +86,8 @@ impl Repository {
             Some(key) => Some(Sealer::begin(key)?).unzip(),
             None => (None, None),
         };
-        Ok(Upload { chain, writer, sealer, head: head.unwrap_or_default() })
+        let folder = self.create_folder(&chain)?;
+        Ok(Upload { chain, folder, writer, sealer, head: head.unwrap_or_default() })
     }
 
     /// Adds a part to the journal of a chain. After an error it can be tried again.
@@ -107,7 +106,9 @@ impl Repository {
             }
             None => journal.to_vec(),
         };
+        let folder = self.create_folder(chain)?;
         self.store.put(&self.place(chain, &part.name()), content.into()).await?;
+        folder.restrict(&part.name());
         chain.parts.push(part);
         Ok(())
     }
@@ -159,6 +160,22 @@ impl Repository {
         Ok(())
     }
 
+    /// Takes the permissions of the host's other users from all chains, also from those that release a91b04f wrote. The
+    /// folder that has the chains may be shared, so it keeps its mode.
+    pub fn make_private(&self, chains: &[Chain]) -> anyhow::Result<()> {
+        let Some(folder) = &self.folder else { return Ok(()) };
+        // One chain of another owner must not leave the later ones open.
+        let results: Vec<_> =
+            chains.iter().map(|chain| private::restrict_all(&folder.join(chain.name()))).collect();
+        results.into_iter().collect()
+    }
+
+    fn create_folder(&self, chain: &Chain) -> anyhow::Result<ChainFolder> {
+        let folder = self.folder.as_ref().map(|folder| folder.join(chain.name()));
+        folder.as_deref().map(private::create).transpose()?;
+        Ok(ChainFolder(folder))
+    }
+
     fn place(&self, chain: &Chain, name: &str) -> Path {
         self.root.clone().join(chain.name()).join(name)
     }
@@ -189,9 +206,27 @@ fn use_ring() {
     let _chosen_before = rustls::crypto::ring::default_provider().install_default();
 }
 
+/// The folder of a chain while a file is written into it; nothing in an object store.
+struct ChainFolder(Option<PathBuf>);
+
+impl ChainFolder {
+    /// A file system without modes must not stop backups; [`Repository::make_private`] reports it.
+    fn restrict(&self, name: &str) {
+        let _unsupported = self.0.as_ref().map(|folder| private::restrict(&folder.join(name)));
+    }
+}
+
+/// Removes the folder if it has stayed empty.
+impl Drop for ChainFolder {
+    fn drop(&mut self) {
+        let _has_files = self.0.as_ref().map(std::fs::remove_dir);
+    }
+}
+
 /// A snapshot that is being written. It appears only when it is complete.
 pub struct Upload {
     chain: Chain,
+    folder: ChainFolder,
     writer: BufWriter,
     sealer: Option<Sealer>,
     /// The first bytes of an encrypted file, until they are written.
@@ -215,6 +250,7 @@ impl Upload {
             self.writer.write_all(&sealer.finish()?).await?;
         }
         self.writer.shutdown().await?;
+        self.folder.restrict(SNAPSHOT);
         Ok(Chain { has_snapshot: true, ..self.chain })
     }
 
