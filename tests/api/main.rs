@@ -2,6 +2,7 @@
 
 mod audit;
 mod auth;
+mod excess;
 mod flags;
 mod habits;
 mod manual;

@@ -24,6 +24,7 @@ mod reclaim;
 mod released;
 mod requests;
 mod rolling;
+mod secrets;
 mod start;
 mod two_dead;
 mod watches;

@@ -21,6 +21,7 @@ use kvd_kit::{programs, wait};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::ledger::{Fate, Ledger};
 use kvd_tests::fault::load::{Load, Shape};
+use kvd_tests::tokens::Token;
 use tokio::task::JoinHandle;
 
 /// An earlier release.
@@ -112,6 +113,78 @@ fn a_backup_that_a91b04f_writes_restores_whole() -> Result<()> {
         wait::ok("the journal has all writes", || restore(release, &[&location, &key, &at]))?;
     assert_eq!(restored, expected);
     Ok(())
+}
+
+/// The snapshots of a91b04f have the secret of tokens.
+#[test]
+fn the_secret_of_a91b04f_is_replaced_once() -> Result<()> {
+    let directory = memory_folder()?;
+    let (installed, file) = (directory.path().join("kvd"), directory.path().join("snapshot.db"));
+    install(&A91B04F.program("kvd")?, &installed)?;
+    let flags = ["--bcrypt-cost=4".to_owned()];
+    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 3, &flags)?;
+    let endpoints = cluster.endpoints();
+    fill(&A91B04F, &endpoints)?;
+    let old = Token::of_root(&endpoints[0], PASSWORD)?;
+    let kvctl = A91B04F.as_root(Kvctl::new(programs::kvctl()?, &endpoints[..1]));
+    kvctl.run(&["snapshot", "save", &file.display().to_string()])?;
+    let content = std::fs::read(&file)?;
+    ensure!(old.has_secret_in(&content)?);
+
+    let place = kvd_tests::snapshot::restore(&programs::kvctl()?, &file, directory.path(), &[])?;
+    let restored = Cluster::start_at(&Program::kvd()?, vec![place], &[])?;
+    let endpoint = &restored.endpoints()[0];
+    ensure!(!old.is_valid_at(endpoint)?);
+    ensure!(!Token::of_root(endpoint, PASSWORD)?.has_secret_in(&content)?);
+
+    install(&programs::kvd()?, &installed)?;
+    let caller = Caller::with(A91B04F.options(&endpoints))?;
+    let mut restart = |member| {
+        cluster.member(member).terminate()?;
+        cluster.member(member).restart()?;
+        move_leader(&caller, &endpoints, member)
+    };
+    for member in 0..3 {
+        ensure!(wait::ok("m2 answers", || old.is_valid_at(&endpoints[2]))?, "it is still old");
+        restart(member)?;
+    }
+    wait::until("the old token is refused", || {
+        Ok(!old.is_valid_at(&endpoints[2]).unwrap_or(true))
+    })?;
+    let new = Token::of_root(&endpoints[2], PASSWORD)?;
+    ensure!(!new.has_secret_in(&content)?);
+    (0..3).try_for_each(restart)?;
+    ensure!(wait::ok("m2 answers", || new.is_valid_at(&endpoints[2]))?);
+    Ok(())
+}
+
+/// a91b04f takes the name into its log, and ends at its next checkpoint.
+#[test]
+fn a_long_name_that_a91b04f_accepted_is_kept() -> Result<()> {
+    let directory = memory_folder()?;
+    let (installed, file) = (directory.path().join("kvd"), directory.path().join("snapshot.db"));
+    install(&A91B04F.program("kvd")?, &installed)?;
+    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 1, &[])?;
+    let kvctl = Kvctl::new(programs::kvctl()?, &cluster.endpoints());
+    let name = "n".repeat(40_000);
+    kvctl.run(&["role", "add", &name])?;
+    cluster.member(0).kill()?;
+
+    install(&programs::kvd()?, &installed)?;
+    cluster.member(0).restart()?;
+    kvctl.run(&["snapshot", "save", &file.display().to_string()])?;
+    wait::until("the member warns", || {
+        Ok(cluster.member(0).log().iter().any(|line| line.contains("too long for etcd")))
+    })?;
+    let place = kvd_tests::snapshot::restore(&programs::kvctl()?, &file, directory.path(), &[])?;
+    let restored = Cluster::start_at(&Program::kvd()?, vec![place], &[])?;
+    let roles = Kvctl::new(programs::kvctl()?, &restored.endpoints()).run(&["role", "list"])?;
+    ensure!(roles.trim_end() == name);
+
+    // A member makes a checkpoint when it stops.
+    ensure!(cluster.member(0).terminate()?.success());
+    cluster.member(0).restart()?;
+    kvctl.run(&["role", "delete", &name]).map(drop)
 }
 
 fn replace_member_by_member(release: &Release) -> Result<()> {

@@ -5,7 +5,7 @@
 //! - [`script`]: transcripts of the etcd API, replayed on kvd or on a real etcd.
 //! - [`etcdctl`], [`etcd_client`]: other clients, against kvd or a real etcd.
 //! - [`manual`]: runs the commands in the manual's pages.
-//! - [`auth`], [`pki`], [`snapshot`], [`traces`], [`http`], [`process`]: set-ups and calls that many tests need.
+//! - [`auth`], [`pki`], [`snapshot`], [`tokens`], [`traces`], [`http`], [`process`]: set-ups and calls that many tests need.
 //!
 //! `README.md` says how to run the tests.
 
@@ -20,4 +20,5 @@ pub mod pki;
 pub mod process;
 pub mod script;
 pub mod snapshot;
+pub mod tokens;
 pub mod traces;

@@ -8,7 +8,7 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("server/config", &["kvd-tls", "serde-saphyr", "serde_json", "strsim", "thiserror"]),
     (
         "server/core",
-        &["bytes", "crc32c", "kvd-bbolt", "sha1", "thin-vec", "thiserror", "xxhash-rust"],
+        &["bytes", "crc32c", "kvd-bbolt", "rpds", "sha1", "thin-vec", "thiserror", "xxhash-rust"],
     ),
     ("server/histogram", &[]),
     (
@@ -30,7 +30,17 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "server/storage",
-        &["bytes", "crc32c", "kvd-core", "kvd-syncshim", "rand", "rustix", "sled", "thiserror"],
+        &[
+            "bytes",
+            "crc32c",
+            "kvd-core",
+            "kvd-syncshim",
+            "rand",
+            "rustix",
+            "sha1",
+            "sled",
+            "thiserror",
+        ],
     ),
     ("server/storage/syncshim", &[]),
 ];

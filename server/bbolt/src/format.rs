@@ -43,7 +43,7 @@ pub(crate) const NO_FREELIST: u64 = u64::MAX;
 pub(crate) const LONG_FREELIST: u16 = u16::MAX;
 
 /// The longest key that bbolt accepts.
-pub(crate) const KEY_BYTES_MAX: usize = 32_768;
+pub const KEY_BYTES_MAX: usize = 32_768;
 
 /// The longest value that bbolt accepts.
 pub(crate) const VALUE_BYTES_MAX: usize = (1 << 31) - 2;

@@ -35,6 +35,6 @@ mod format;
 mod read;
 mod write;
 
-pub use self::format::PageSize;
+pub use self::format::{KEY_BYTES_MAX, PageSize};
 pub use self::read::{Bucket, Buckets, Counts, Damage, Db, Entries, Part, ReadAt, ReadError};
 pub use self::write::{Layout, Pass, WriteError};

@@ -4,21 +4,26 @@
 //! The rules and their order are etcd's.
 
 mod change;
+mod derived;
 mod needs;
 mod queries;
 mod rights;
+mod size;
+mod token_key;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use thiserror::Error;
 
 pub use self::change::{AuthChange, Touched};
+use self::derived::{Derived, Unions};
 pub use self::needs::{Need, of_command, of_range, of_txn};
 pub use self::queries::{AuthNow, RoleNamed, RoleNames, UserNamed, UserNames};
-use self::rights::Rights;
+use self::rights::{Rights, permit};
 use crate::command::Actor;
 use crate::ids::Index;
 use crate::range::KeyRange;
@@ -26,7 +31,11 @@ use crate::range::KeyRange;
 /// The user that always exists while authentication is on, and the role that may do everything.
 pub const ROOT: &str = "root";
 
-/// All users and roles.
+/// A request of a user with at most this many roles is checked against each role. So users share the memory of their
+/// roles' rights, and the change of a role does not visit its holders.
+const FEW_ROLES: usize = 16;
+
+/// All users and roles. Each change makes a copy, which shares all that the change does not touch.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Auth {
     /// Whether requests need a user.
@@ -35,10 +44,18 @@ pub struct Auth {
     pub revision: u64,
     /// The entry that last turned authentication on or off.
     pub switched_at: Index,
-    /// The secret with which members sign the tokens of logged-in users. A new one makes all tokens invalid.
+    /// The secret with which members sign the tokens of logged-in users. A new one makes all tokens invalid. An
+    /// empty one must neither sign nor accept any.
     pub token_key: Bytes,
-    pub(crate) users: BTreeMap<String, User>,
-    pub(crate) roles: BTreeMap<String, Role>,
+    /// Whether no member that writes the secret into files has had it. Only while authentication is on.
+    pub(crate) is_key_private: bool,
+    users: RedBlackTreeMapSync<String, User>,
+    roles: RedBlackTreeMapSync<String, Role>,
+    /// The name of a role with the name of a user, for each role of each user.
+    holders: RedBlackTreeSetSync<(String, String)>,
+    /// The size of all users and roles.
+    bytes: usize,
+    unions: Derived<Unions>,
 }
 
 /// A user.
@@ -50,8 +67,6 @@ pub struct User {
     pub roles: BTreeSet<String>,
     /// [`Auth::revision`] when the password was set. Older tokens of the user are invalid.
     pub password_set: u64,
-    /// The ranges that all roles permit together.
-    rights: Arc<Rights>,
 }
 
 /// A role.
@@ -59,6 +74,7 @@ pub struct User {
 pub struct Role {
     /// Its permissions, ordered by key.
     pub permissions: Vec<Permission>,
+    rights: Derived<OnceLock<Rights>>,
 }
 
 /// The right to read or write a range of keys.
@@ -153,8 +169,12 @@ impl Default for Auth {
             revision: 1,
             switched_at: Index(0),
             token_key: Bytes::new(),
-            users: BTreeMap::new(),
-            roles: BTreeMap::new(),
+            is_key_private: false,
+            users: RedBlackTreeMapSync::new_sync(),
+            roles: RedBlackTreeMapSync::new_sync(),
+            holders: RedBlackTreeSetSync::new_sync(),
+            bytes: 0,
+            unions: Derived::default(),
         }
     }
 }
@@ -215,7 +235,7 @@ impl Auth {
             Need::User => true,
             Need::Is(name) => *name == actor.user,
             Need::Holds(role) => user.roles.contains(role),
-            Need::Read(_) | Need::Write(_) => user.rights.permit(need),
+            Need::Read(_) | Need::Write(_) => self.roles_permit(&actor.user, user, need),
         };
         if user.is_root() || needs.iter().all(is_met) {
             Ok(())
@@ -224,39 +244,53 @@ impl Auth {
         }
     }
 
-    /// Calculates what the user's roles permit together.
-    fn derive(&mut self, name: &str) {
-        let Some(user) = self.users.get_mut(name) else { return };
+    /// Whether the user's roles together permit to read or write the keys.
+    fn roles_permit(&self, name: &str, user: &User, need: &Need) -> bool {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        user.rights = Arc::new(Rights::of(roles.flat_map(|role| &role.permissions)));
+        if user.roles.len() <= FEW_ROLES {
+            return permit(roles.map(Role::rights), need);
+        }
+        let union = self.unions.0.of(name, || Rights::of(roles.flat_map(|role| &role.permissions)));
+        permit([&*union].into_iter(), need)
     }
 
-    /// Loads a user or a role of a checkpoint, in any order.
-    pub(crate) fn load(&mut self, name: String, loaded: Loaded) {
-        let touched = match loaded {
-            Loaded::User(user) => {
-                self.users.insert(name.clone(), user);
-                Touched::User(name)
-            }
-            Loaded::Role(role) => {
-                self.roles.insert(name.clone(), role);
-                Touched::Role(name)
-            }
-        };
-        self.derive_after(&[touched]);
+    /// Adds, replaces or deletes a user.
+    pub(crate) fn set_user(&mut self, name: &str, user: Option<User>) -> Touched {
+        let (old, new, none) = (self.users.get(name), user.as_ref(), BTreeSet::new());
+        let [before, after] = [old, new].map(|user| user.map_or(&none, |user| &user.roles));
+        for role in before.difference(after) {
+            self.holders.remove_mut(&(role.clone(), name.to_owned()));
+        }
+        for role in after.difference(before) {
+            self.holders.insert_mut((role.clone(), name.to_owned()));
+        }
+        let [before, after] = [old, new].map(|user| user.map_or(0, |user| user.bytes(name)));
+        self.bytes = self.bytes - before + after;
+        self.unions = Derived::default();
+        match user {
+            Some(user) => self.users.insert_mut(name.to_owned(), user),
+            None => _ = self.users.remove_mut(name),
+        }
+        Touched::User(name.to_owned())
+    }
+
+    /// Adds, replaces or deletes a role. Its holders stay as they are.
+    pub(crate) fn set_role(&mut self, name: &str, role: Option<Role>) -> Touched {
+        let both = [self.roles.get(name), role.as_ref()];
+        let [before, after] = both.map(|role| role.map_or(0, |role| role.bytes(name)));
+        self.bytes = self.bytes - before + after;
+        self.unions = Derived::default();
+        match role {
+            Some(role) => self.roles.insert_mut(name.to_owned(), role),
+            None => _ = self.roles.remove_mut(name),
+        }
+        Touched::Role(name.to_owned())
     }
 }
 
 /// Whether these permissions together allow to read or to write a range. This is how members decide, too.
 pub fn allows(permissions: &[Permission], need: &Need) -> bool {
-    Rights::of(permissions.iter()).permit(need)
-}
-
-/// A row of a checkpoint.
-#[derive(Debug)]
-pub(crate) enum Loaded {
-    User(User),
-    Role(Role),
+    permit([&Rights::of(permissions.iter())].into_iter(), need)
 }
 
 impl User {
@@ -266,12 +300,23 @@ impl User {
         roles: BTreeSet<String>,
         password_set: u64,
     ) -> Self {
-        Self { password, roles, password_set, rights: Arc::default() }
+        Self { password, roles, password_set }
     }
 
     /// Whether the user may do everything.
     pub fn is_root(&self) -> bool {
         self.roles.contains(ROOT)
+    }
+}
+
+impl Role {
+    /// A role with these permissions, ordered by key.
+    pub(crate) fn new(permissions: Vec<Permission>) -> Self {
+        Self { permissions, rights: Derived::default() }
+    }
+
+    fn rights(&self) -> &Rights {
+        self.rights.0.get_or_init(|| Rights::of(self.permissions.iter()))
     }
 }
 

@@ -20,6 +20,7 @@ pub mod checkpoint;
 pub mod codec;
 pub mod command;
 pub mod event;
+pub mod excess;
 pub mod ids;
 pub mod lease;
 pub mod limits;

@@ -14,6 +14,42 @@ pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 /// Bytes that a lease without keys counts against the quota: about the memory that it takes (`tests/core/lease_memory.rs`).
 pub const LEASE_BYTES: u64 = 200;
 
+/// Bytes of the name of a user, a role or a member. Earlier releases cannot store a user or role with a longer one. A
+/// request beyond this limit or one of the next ones is refused before it reaches the log ([`crate::excess`]).
+pub const NAME_BYTES_MAX: usize = 1023;
+
+/// Bytes of a password's hash; those of bcrypt have 60.
+pub const PASSWORD_HASH_BYTES_MAX: usize = 1024;
+
+/// Bytes of a permission's key, and of its range end.
+pub const PERMISSION_KEY_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of one user with its roles, or of one role with its permissions: about 25,000 short ones. Each change writes
+/// the whole user or role.
+pub const AUTH_ITEM_BYTES_MAX: usize = 4 << 20;
+
+/// Bytes of all users and roles, which the quota does not count: more than 100,000 users with a role each.
+pub const AUTH_BYTES_MAX: usize = 128 << 20;
+
+/// Bytes that a user or role counts against these two limits besides its texts, for the memory around them.
+pub const AUTH_ITEM_BYTES: usize = 256;
+
+/// The same for each role of a user, and each permission of a role.
+pub const AUTH_GRANT_BYTES: usize = 128;
+
+/// Members of a cluster, including learners. Each change of the membership is an entry with all their peer URLs.
+pub const MEMBERS_MAX: usize = 128;
+
+/// Peer URLs of a member, and client URLs.
+pub const MEMBER_URLS_MAX: usize = 64;
+
+/// Bytes of one such URL; a host name has at most 253.
+pub const MEMBER_URL_BYTES_MAX: usize = 512;
+
+/// Raised alarms, beyond which only the ids of members get further ones. etcd accepts any id, and each write and each
+/// status looks at all alarms.
+pub const ALARMS_MAX: usize = 1024;
+
 /// Keys read from the index while its lock is held once. A range can have millions of keys, and other users of the
 /// index wait for the lock.
 pub const INDEX_PAGE_KEYS: usize = 256;

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::checkpoint::Table;
 
-use crate::auth::{Auth, AuthChange, AuthError, Loaded, Touched};
+use crate::auth::{Auth, AuthChange, AuthError, Touched};
 use crate::codec::{
     DecodeError, alarm_kind, alarm_number, decode_auth, decode_member, decode_role, decode_user,
     encode_auth, encode_member, encode_role, encode_user,
@@ -137,7 +137,7 @@ impl Rows {
     }
 }
 
-fn row_hash(table: Table, id: &[u8], row: &[u8]) -> u64 {
+pub(crate) fn row_hash(table: Table, id: &[u8], row: &[u8]) -> u64 {
     let mut hash = Xxh3::with_seed(u64::from(table as u8));
     hash.update(&(id.len() as u64).to_be_bytes());
     hash.update(id);
@@ -183,6 +183,17 @@ fn auth_rows(auth: &Auth) -> impl Iterator<Item = (Table, Bytes, Bytes)> {
         let (id, row) = auth_row(auth, &which);
         Some((Table::Auth, id, row?))
     })
+}
+
+/// A row as files for operators have it: the row with the secret of tokens lacks that, and all others stay as they are.
+pub(crate) fn without_token_key(table: Table, id: &[u8], row: Bytes) -> Result<Bytes, DecodeError> {
+    if table != Table::Auth || !id.is_empty() {
+        return Ok(row);
+    }
+    let mut auth = Auth::default();
+    decode_auth(row, &mut auth)?;
+    auth.forget_token_key();
+    Ok(encode_auth(&auth))
 }
 
 fn alarm_row(member: MemberId, kind: AlarmKind) -> Bytes {
@@ -256,13 +267,12 @@ impl Tables {
     fn recover_auth(&mut self, id: &[u8], row: Bytes) -> Result<(), DecodeError> {
         let auth = Arc::make_mut(&mut self.auth);
         let Some((kind, name)) = id.split_first() else { return decode_auth(row, auth) };
-        let name = String::from_utf8(name.to_vec()).map_err(|_| DecodeError::Text)?;
-        let loaded = match *kind {
-            USER => Loaded::User(decode_user(row)?),
-            ROLE => Loaded::Role(decode_role(row)?),
+        let name = str::from_utf8(name).map_err(|_| DecodeError::Text)?;
+        match *kind {
+            USER => auth.set_user(name, Some(decode_user(row)?)),
+            ROLE => auth.set_role(name, Some(decode_role(row)?)),
             found => return Err(DecodeError::Tag { what: "row of users and roles", found }),
         };
-        auth.load(name, loaded);
         Ok(())
     }
 

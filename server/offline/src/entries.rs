@@ -12,8 +12,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
 use bytes::{Buf as _, BufMut as _, Bytes};
-use kvd_core::codec::{decode_membership, encode_membership};
-use kvd_core::command::Entry;
+use kvd_core::codec::{
+    command_name, decode_membership, decode_proposal, encode_membership, encode_proposal,
+};
+use kvd_core::command::{Command, Entry};
 use kvd_core::ids::{Index, LogId, MemberId, Term};
 
 /// Bytes of a frame before its content.
@@ -47,7 +49,7 @@ impl Noted {
     }
 }
 
-/// Appends an entry to a journal.
+/// Appends an entry to a journal, without the secret of tokens if it has that.
 pub fn encode(noted: &Noted, journal: &mut Vec<u8>) {
     let Entry { log_id, proposal, membership } = &noted.entry;
     let start = journal.len();
@@ -59,12 +61,24 @@ pub fn encode(noted: &Noted, journal: &mut Vec<u8>) {
     let length = membership.as_ref().map_or(0, |membership| membership.len() + 1);
     journal.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
     journal.extend_from_slice(membership.as_deref().unwrap_or_default());
+    let proposal =
+        proposal.as_ref().map(|all| without_token_key(all).unwrap_or_else(|| all.clone()));
     journal.extend_from_slice(proposal.as_deref().unwrap_or_default());
     let content = start + HEAD_BYTES;
     let length = u32::try_from(journal.len() - content).unwrap_or(u32::MAX);
     let sum = crc32c::crc32c(&journal[content..]);
     journal[start..start + 4].copy_from_slice(&length.to_le_bytes());
     journal[start + 4..content].copy_from_slice(&sum.to_le_bytes());
+}
+
+/// `None` if the proposal has no such secret.
+fn without_token_key(proposal: &Bytes) -> Option<Bytes> {
+    // The name saves decoding all writes of keys.
+    command_name(proposal).filter(|name| *name == "Auth")?;
+    let mut proposal = decode_proposal(proposal.clone()).ok()?;
+    let Command::Auth(change) = &mut proposal.command else { return None };
+    *change = change.without_token_key()?;
+    Some(encode_proposal(&proposal))
 }
 
 /// Reads the next entry of a journal; `None` at its end.
@@ -97,7 +111,8 @@ pub fn decode(journal: &mut Bytes) -> anyhow::Result<Option<Noted>> {
 
 #[cfg(test)]
 mod tests {
-    use kvd_core::command::Membership;
+    use kvd_core::auth::AuthChange;
+    use kvd_core::command::{Membership, Proposal};
 
     use super::*;
 
@@ -122,6 +137,28 @@ mod tests {
             assert_eq!(decode(&mut journal).unwrap(), Some(noted));
         }
         assert_eq!(decode(&mut journal).unwrap(), None);
+    }
+
+    #[test]
+    fn no_entry_has_the_secret_of_tokens() {
+        let proposal = |change| Some(encode_proposal(&Proposal::internal(Command::Auth(change))));
+        let enable = |token_key| AuthChange::EnablePrivately { token_key };
+        let replace = |token_key| AuthChange::ReplaceTokenKey { token_key };
+        for (logged, kept) in [
+            (AuthChange::Enable { token_key: "secret".into() }, enable(Bytes::new())),
+            (enable("secret".into()), enable(Bytes::new())),
+            (replace("secret".into()), replace(Bytes::new())),
+            (AuthChange::Disable, AuthChange::Disable),
+        ] {
+            let [mut noted, ..] = noted();
+            noted.entry.proposal = proposal(logged);
+            let mut journal = Vec::new();
+            encode(&noted, &mut journal);
+            assert_eq!(
+                decode(&mut journal.into()).unwrap().unwrap().entry.proposal,
+                proposal(kept)
+            );
+        }
     }
 
     #[test]

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
-use bytes::Bytes;
 use kvd_bbolt::{Db, ReadAt, ReadError};
 use kvd_core::codec::DecodeError;
 use kvd_core::command::Entry;
@@ -223,7 +222,7 @@ impl SnapshotFile<File> {
             Some(replay) => Ok(replay),
             none => {
                 let overlay = Overlay::new(self.source.try_clone()?, state.database.clone())?;
-                Ok(none.insert(Replay::new(Arc::new(overlay), Bytes::new(), None)?))
+                Ok(none.insert(Replay::new(Arc::new(overlay), None)?))
             }
         }
     }
@@ -284,7 +283,7 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
             (hash.join().unwrap_or_else(|panic| resume_unwind(panic)), content)
         });
         let hash = hash?;
-        let is_whole = self.has_hash && self.stored_hash()? == hash.clone().finish().as_ref();
+        let is_whole = self.has_hash && self.stored_hash()? == hash.as_ref();
         if needs_hash && !is_whole {
             return Err(FileError::WrongHash);
         }
@@ -295,15 +294,14 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
         let import = match content? {
             Content::Database(import) => import,
             Content::Stream((revision, keys)) => {
-                let hash = hash.finish();
                 let first = hash.as_ref().iter().take(4);
                 let hash = first.fold(0, |hash, byte| hash << 8 | u32::from(*byte));
                 return Ok(Checked { hash, revision, keys, size_bytes });
             }
         };
-        let database = import.finish(is_whole, secret(hash.clone()).as_ref())?;
+        let database = import.finish(is_whole)?;
         let replay = match &self.data_dir {
-            Some(data_dir) => data_dir.replay(&database, hash)?,
+            Some(data_dir) => data_dir.replay(&database)?,
             None => None,
         };
         let (hash, revision, keys) = match replay.as_ref().map(Replay::view) {
@@ -368,7 +366,7 @@ fn replayed<E: From<FileError>>(
 }
 
 /// SHA-256 of the first bytes: everything except the stored hash.
-fn hash(source: &impl ReadAt, size_bytes: u64) -> io::Result<digest::Context> {
+fn hash(source: &impl ReadAt, size_bytes: u64) -> io::Result<digest::Digest> {
     let mut hash = digest::Context::new(&digest::SHA256);
     let mut buffer = vec![0; READ_BYTES];
     let mut offset = 0;
@@ -377,14 +375,7 @@ fn hash(source: &impl ReadAt, size_bytes: u64) -> io::Result<digest::Context> {
         hash.update(bytes);
         offset += bytes.len() as u64;
     }
-    Ok(hash)
-}
-
-/// A secret that all members derive from the file, and from the log if there is one. The SHA-256 of the file is not
-/// enough to derive it.
-fn secret(mut hash: digest::Context) -> digest::Digest {
-    hash.update(b"the key of tokens");
-    hash.finish()
+    Ok(hash.finish())
 }
 
 /// Reads the bytes from `offset` on, at most up to `end`, as many as the buffer has room for.

@@ -17,6 +17,7 @@ use crate::credentials::Unidentified;
 pub(crate) fn status(error: RequestError) -> Status {
     let (code, text) = match error {
         RequestError::Rejected(rejection) => self::rejection(&rejection),
+        RequestError::Excess(excess) => (Code::InvalidArgument, format!("kvd: {excess}").into()),
         RequestError::Unavailable(unavailable) => {
             let (code, text) = self::unavailable(unavailable);
             (code, Cow::Borrowed(text))

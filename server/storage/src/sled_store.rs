@@ -19,6 +19,7 @@ mod finder;
 mod garbage;
 mod items;
 mod keys;
+mod long_ids;
 mod meta;
 mod opening;
 mod rewrite;
@@ -191,7 +192,10 @@ impl CheckpointStore for SledStore {
         visit: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         verify::visit(self, keys::ROW, &mut |name, payload| match name {
-            Name::Row { table, id, .. } => visit(table, id, payload),
+            Name::Row { table, id, .. } => {
+                let (id, row) = long_ids::read(id, payload)?;
+                visit(table, id, row)
+            }
             _ => Ok(()),
         })
     }

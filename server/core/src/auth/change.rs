@@ -13,6 +13,16 @@ pub enum AuthChange {
         /// See [`Auth::token_key`].
         token_key: Bytes,
     },
+    /// Turns authentication on in a cluster whose members all keep the secret out of files.
+    EnablePrivately {
+        /// See [`Auth::token_key`].
+        token_key: Bytes,
+    },
+    /// Replaces the secret, if [`Auth::needs_token_key`].
+    ReplaceTokenKey {
+        /// The new one.
+        token_key: Bytes,
+    },
     /// Turns authentication off.
     Disable,
     /// Adds a user.
@@ -91,7 +101,8 @@ pub enum Touched {
 impl std::fmt::Debug for AuthChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Enable { .. } => f.write_str("Enable"),
+            Self::Enable { .. } | Self::EnablePrivately { .. } => f.write_str("Enable"),
+            Self::ReplaceTokenKey { .. } => f.write_str("ReplaceTokenKey"),
             Self::Disable => f.write_str("Disable"),
             Self::UserAdd { name, .. } => write!(f, "UserAdd({name:?})"),
             Self::UserDelete { name } => write!(f, "UserDelete({name:?})"),
@@ -118,51 +129,58 @@ impl Auth {
         index: Index,
     ) -> Result<Vec<Touched>, AuthError> {
         let mut touched = match change {
-            AuthChange::Enable { token_key } => return self.enable(token_key, index),
+            AuthChange::Enable { token_key } => return self.enable(token_key, false, index),
+            AuthChange::EnablePrivately { token_key } => {
+                return self.enable(token_key, true, index);
+            }
+            AuthChange::ReplaceTokenKey { token_key } => {
+                return Ok(self.replace_token_key(token_key));
+            }
             AuthChange::Disable if !self.enabled => return Ok(Vec::new()),
             AuthChange::Disable => {
-                (self.enabled, self.switched_at) = (false, index);
+                (self.enabled, self.is_key_private, self.switched_at) = (false, false, index);
                 Vec::new()
             }
-            AuthChange::UserAdd { name, password } => self.add_user(name, password.as_ref())?,
+            AuthChange::UserAdd { name, password } => vec![self.add_user(name, password.as_ref())?],
             AuthChange::UserDelete { name } => {
                 self.keep_root(name == ROOT)?;
-                self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-                vec![Touched::User(name.clone())]
+                self.user(name).ok_or(AuthError::UserNotFound)?;
+                vec![self.set_user(name, None)]
             }
-            AuthChange::UserPassword { name, password } => self.set_password(name, password)?,
+            AuthChange::UserPassword { name, password } => vec![self.set_password(name, password)?],
             AuthChange::UserGrant { user, role } => {
-                let is_known = role == ROOT || self.roles.contains_key(role);
-                let found = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
-                if !is_known {
+                let mut found = self.copy_of_user(user)?;
+                if role != ROOT && !self.roles.contains_key(role) {
                     return Err(AuthError::RoleNotFound);
                 }
                 if !found.roles.insert(role.clone()) {
                     return Ok(Vec::new());
                 }
-                vec![Touched::User(user.clone())]
+                vec![self.set_user(user, Some(found))]
             }
             AuthChange::UserRevoke { user, role } => {
                 self.keep_root(user == ROOT && role == ROOT)?;
-                let found = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
-                if !found.roles.remove(role) {
-                    return Err(AuthError::RoleNotGranted);
-                }
-                vec![Touched::User(user.clone())]
+                vec![self.revoke_role(user, role)?]
             }
-            AuthChange::RoleAdd { name } => self.add_role(name)?,
+            AuthChange::RoleAdd { name } => vec![self.add_role(name)?],
             AuthChange::RoleDelete { name } => self.delete_role(name)?,
-            AuthChange::RoleGrant { role, permission } => self.grant(role, permission)?,
-            AuthChange::RoleRevoke { role, key, range_end } => self.revoke(role, key, range_end)?,
+            AuthChange::RoleGrant { role, permission } => vec![self.grant(role, permission)?],
+            AuthChange::RoleRevoke { role, key, range_end } => {
+                vec![self.revoke(role, key, range_end)?]
+            }
         };
         self.revision += 1;
-        self.derive_after(&touched);
         touched.push(Touched::Auth);
         Ok(touched)
     }
 
     /// As in etcd, this changes no revision.
-    fn enable(&mut self, token_key: &Bytes, index: Index) -> Result<Vec<Touched>, AuthError> {
+    fn enable(
+        &mut self,
+        token_key: &Bytes,
+        is_private: bool,
+        index: Index,
+    ) -> Result<Vec<Touched>, AuthError> {
         if self.enabled {
             return Ok(Vec::new());
         }
@@ -171,15 +189,19 @@ impl Auth {
             return Err(AuthError::RootRoleMissing);
         }
         (self.enabled, self.switched_at) = (true, index);
-        self.token_key = token_key.clone();
+        (self.token_key, self.is_key_private) = (token_key.clone(), is_private);
         Ok(vec![Touched::Auth])
     }
 
-    fn add_user(
-        &mut self,
-        name: &str,
-        password: Option<&String>,
-    ) -> Result<Vec<Touched>, AuthError> {
+    fn copy_of_user(&self, name: &str) -> Result<User, AuthError> {
+        self.user(name).cloned().ok_or(AuthError::UserNotFound)
+    }
+
+    fn copy_of_role(&self, name: &str) -> Result<Role, AuthError> {
+        self.role(name).cloned().ok_or(AuthError::RoleNotFound)
+    }
+
+    fn add_user(&mut self, name: &str, password: Option<&String>) -> Result<Touched, AuthError> {
         if name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
@@ -187,43 +209,43 @@ impl Auth {
             return Err(AuthError::UserExists);
         }
         let user = User::new(password.cloned(), Default::default(), self.revision + 1);
-        self.users.insert(name.to_owned(), user);
-        Ok(vec![Touched::User(name.to_owned())])
+        Ok(self.set_user(name, Some(user)))
     }
 
-    fn set_password(&mut self, name: &str, password: &str) -> Result<Vec<Touched>, AuthError> {
-        let password_set = self.revision + 1;
-        let user = self.users.get_mut(name).ok_or(AuthError::UserNotFound)?;
+    fn set_password(&mut self, name: &str, password: &str) -> Result<Touched, AuthError> {
+        let mut user = self.copy_of_user(name)?;
         // As in etcd, a user without password stays one.
-        user.password = user.password.as_ref().map(|_| password.to_owned());
-        user.password_set = password_set;
-        Ok(vec![Touched::User(name.to_owned())])
+        user.password = user.password.map(|_| password.to_owned());
+        user.password_set = self.revision + 1;
+        Ok(self.set_user(name, Some(user)))
     }
 
-    fn add_role(&mut self, name: &str) -> Result<Vec<Touched>, AuthError> {
+    fn revoke_role(&mut self, name: &str, role: &str) -> Result<Touched, AuthError> {
+        let mut user = self.copy_of_user(name)?;
+        if !user.roles.remove(role) {
+            return Err(AuthError::RoleNotGranted);
+        }
+        Ok(self.set_user(name, Some(user)))
+    }
+
+    fn add_role(&mut self, name: &str) -> Result<Touched, AuthError> {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
         if self.roles.contains_key(name) {
             return Err(AuthError::RoleExists);
         }
-        self.roles.insert(name.to_owned(), Role::default());
-        Ok(vec![Touched::Role(name.to_owned())])
+        Ok(self.set_role(name, Some(Role::default())))
     }
 
-    fn revoke(
-        &mut self,
-        role: &str,
-        key: &Bytes,
-        range_end: &Bytes,
-    ) -> Result<Vec<Touched>, AuthError> {
-        let found = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
-        let before = found.permissions.len();
-        found.permissions.retain(|one| one.key != key || one.range_end != range_end);
-        if found.permissions.len() == before {
+    fn revoke(&mut self, name: &str, key: &Bytes, range_end: &Bytes) -> Result<Touched, AuthError> {
+        let mut role = self.copy_of_role(name)?;
+        let before = role.permissions.len();
+        role.permissions.retain(|one| one.key != key || one.range_end != range_end);
+        if role.permissions.len() == before {
             return Err(AuthError::PermissionNotGranted);
         }
-        Ok(vec![Touched::Role(role.to_owned())])
+        Ok(self.set_role(name, Some(role)))
     }
 
     /// Refuses a change after which nobody could manage users.
@@ -233,45 +255,35 @@ impl Auth {
 
     fn delete_role(&mut self, name: &str) -> Result<Vec<Touched>, AuthError> {
         self.keep_root(name == ROOT)?;
-        self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
-        let mut touched = vec![Touched::Role(name.to_owned())];
-        for (user, found) in &mut self.users {
-            if found.roles.remove(name) {
-                touched.push(Touched::User(user.clone()));
-            }
+        self.role(name).ok_or(AuthError::RoleNotFound)?;
+        let mut touched = vec![self.set_role(name, None)];
+        let holders = self.holders.clone();
+        let from_first = holders.range((name.to_owned(), String::new())..);
+        for (_, user) in from_first.take_while(|(role, _)| role == name) {
+            touched.push(self.revoke_role(user, name)?);
         }
         Ok(touched)
     }
 
-    fn grant(&mut self, role: &str, permission: &Permission) -> Result<Vec<Touched>, AuthError> {
+    fn grant(&mut self, name: &str, permission: &Permission) -> Result<Touched, AuthError> {
         if !permission.is_valid() {
             return Err(AuthError::InvalidManagement);
         }
-        let permissions = &mut self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?.permissions;
+        let mut role = self.copy_of_role(name)?;
         let is_same = |one: &&mut Permission| {
             one.key == permission.key && one.range_end == permission.range_end
         };
-        match permissions.iter_mut().find(is_same) {
+        match role.permissions.iter_mut().find(is_same) {
             Some(known) => known.kind = permission.kind,
             None => {
-                let at = permissions.partition_point(|one| one.key <= permission.key);
-                permissions.insert(at, permission.clone());
+                let at = role.permissions.partition_point(|one| one.key <= permission.key);
+                // Copies, because a slice of the entry would keep the whole buffer of the log in memory.
+                let [key, range_end] = [&permission.key, &permission.range_end]
+                    .map(|bytes| Bytes::copy_from_slice(bytes));
+                role.permissions.reserve_exact(1);
+                role.permissions.insert(at, Permission { kind: permission.kind, key, range_end });
             }
         }
-        Ok(vec![Touched::Role(role.to_owned())])
-    }
-
-    /// Calculates the rights again of all users that a change concerns.
-    pub(super) fn derive_after(&mut self, touched: &[Touched]) {
-        let concerns = |(name, user): (&String, &User)| {
-            touched.iter().any(|one| match one {
-                Touched::User(changed) => changed == name,
-                Touched::Role(changed) => user.roles.contains(changed),
-                Touched::Auth => false,
-            })
-        };
-        let users = self.users.iter().filter(|user| concerns(*user));
-        let users: Vec<String> = users.map(|(name, _)| name.clone()).collect();
-        users.iter().for_each(|name| self.derive(name));
+        Ok(self.set_role(name, Some(role)))
     }
 }

@@ -5,16 +5,16 @@ use bytes::Bytes;
 use super::{Need, Permission, PermissionKind};
 use crate::range::{KeyRange, key_after};
 
-/// The ranges that all roles of a user permit together.
+/// The ranges that some permissions permit together.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Rights {
-    pub(super) read: Ranges,
-    pub(super) write: Ranges,
+    read: Ranges,
+    write: Ranges,
 }
 
-/// Ranges that neither overlap nor touch, in order. So a request is within the union if one of them contains it.
+/// Ranges that neither overlap nor touch, in order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Ranges(Vec<Interval>);
+struct Ranges(Vec<Interval>);
 
 /// All keys from `start` up to `end`, or to the last one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,12 +45,33 @@ impl Rights {
         Self { read: Ranges::of(read), write: Ranges::of(write) }
     }
 
-    /// Whether they permit to read or write all keys that are needed. They permit nothing else.
-    pub(super) fn permit(&self, need: &Need) -> bool {
-        match need {
-            Need::Read(range) => self.read.covers(range),
-            Need::Write(range) => self.write.covers(range),
-            Need::User | Need::Root | Need::Is(_) | Need::Holds(_) => false,
+    /// About the memory that they take.
+    pub(super) fn bytes(&self) -> usize {
+        let all = self.read.0.iter().chain(&self.write.0);
+        size_of::<Self>() + all.map(|one| size_of::<Interval>() + one.start.len()).sum::<usize>()
+    }
+}
+
+/// Whether these rights together permit to read or write all keys that are needed. They permit nothing else.
+pub(super) fn permit<'a>(all: impl Iterator<Item = &'a Rights> + Clone, need: &Need) -> bool {
+    match need {
+        Need::Read(range) => covers(all.map(|rights| &rights.read), range),
+        Need::Write(range) => covers(all.map(|rights| &rights.write), range),
+        Need::User | Need::Root | Need::Is(_) | Need::Holds(_) => false,
+    }
+}
+
+/// Whether the union contains every key of the range. An empty range counts as its first key, so that it needs a right,
+/// too.
+fn covers<'a>(all: impl Iterator<Item = &'a Ranges> + Clone, range: &KeyRange) -> bool {
+    let mut next: &[u8] = range.start();
+    loop {
+        let end = all.clone().filter_map(|ranges| ranges.end_after(next)).max();
+        let Some(End::At(end)) = end else { return end.is_some() };
+        match range {
+            KeyRange::Key(_) => return true,
+            KeyRange::Between { end: wanted, .. } if wanted <= end => return true,
+            KeyRange::Between { .. } | KeyRange::From(_) => next = end,
         }
     }
 }
@@ -70,16 +91,18 @@ impl Ranges {
         Self(merged)
     }
 
-    /// Whether the union contains every key of the range.
-    pub(super) fn covers(&self, range: &KeyRange) -> bool {
-        let wanted = Interval::of(range);
-        let after = self.0.partition_point(|interval| interval.start <= wanted.start);
-        after.checked_sub(1).is_some_and(|at| wanted.end <= self.0[at].end)
+    /// The end of the range that contains this key.
+    fn end_after(&self, key: &[u8]) -> Option<&End> {
+        let after = self.0.partition_point(|interval| interval.start <= key);
+        match &self.0[after.checked_sub(1)?].end {
+            End::At(end) if *end <= key => None,
+            end => Some(end),
+        }
     }
 }
 
 impl Interval {
-    /// An empty range counts as its first key, so that it needs a right, too.
+    /// An empty range counts as its first key, as it does in a request.
     fn of(range: &KeyRange) -> Self {
         let end = match range {
             KeyRange::From(_) => End::Open,

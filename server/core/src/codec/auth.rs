@@ -10,9 +10,12 @@ use crate::ids::Index;
 /// Version of the rows.
 const VERSION: u8 = 1;
 
+/// Version of the row of [`Auth`] itself if its secret is private, or was left out. The fields are the same.
+const PRIVATE_KEY: u8 = 2;
+
 /// Encodes the fields of [`Auth`] itself.
 pub(crate) fn encode_auth(auth: &Auth) -> Bytes {
-    let mut out = Writer::versioned(VERSION);
+    let mut out = Writer::versioned(if auth.is_key_private { PRIVATE_KEY } else { VERSION });
     out.flag(auth.enabled);
     out.u64(auth.revision);
     out.u64(auth.switched_at.0);
@@ -22,7 +25,9 @@ pub(crate) fn encode_auth(auth: &Auth) -> Bytes {
 
 /// Decodes these fields into `auth`.
 pub(crate) fn decode_auth(input: Bytes, auth: &mut Auth) -> Result<(), DecodeError> {
-    let mut input = Reader::versioned(input, VERSION)?;
+    auth.is_key_private = input.first() == Some(&PRIVATE_KEY);
+    let version = if auth.is_key_private { PRIVATE_KEY } else { VERSION };
+    let mut input = Reader::versioned(input, version)?;
     auth.enabled = input.flag("authentication")?;
     auth.revision = input.u64()?;
     auth.switched_at = Index(input.u64()?);
@@ -33,7 +38,8 @@ pub(crate) fn decode_auth(input: Bytes, auth: &mut Auth) -> Result<(), DecodeErr
 pub(crate) fn encode_user(user: &User) -> Bytes {
     let mut out = Writer::versioned(VERSION);
     out.option(user.password.as_ref(), |out, password| out.bytes(password.as_bytes()));
-    out.strings(&user.roles.iter().cloned().collect::<Vec<_>>());
+    out.u64(user.roles.len() as u64);
+    user.roles.iter().for_each(|role| out.bytes(role.as_bytes()));
     out.u64(user.password_set);
     out.finish()
 }
@@ -58,7 +64,7 @@ pub(crate) fn decode_role(input: Bytes) -> Result<Role, DecodeError> {
     let mut input = Reader::versioned(input, VERSION)?;
     let permissions = input.list(read_permission)?;
     input.finish()?;
-    Ok(Role { permissions })
+    Ok(Role::new(permissions))
 }
 
 fn write_permission(out: &mut Writer, permission: &Permission) {
@@ -126,6 +132,14 @@ pub(super) fn write_change(out: &mut Writer, change: &AuthChange) {
             out.bytes(key);
             out.bytes(range_end);
         }
+        AuthChange::EnablePrivately { token_key } => {
+            out.u8(12);
+            out.bytes(token_key);
+        }
+        AuthChange::ReplaceTokenKey { token_key } => {
+            out.u8(13);
+            out.bytes(token_key);
+        }
     }
 }
 
@@ -148,6 +162,8 @@ pub(super) fn read_change(input: &mut Reader) -> Result<AuthChange, DecodeError>
             let role = input.string()?;
             AuthChange::RoleRevoke { role, key: input.bytes()?, range_end: input.bytes()? }
         }
+        12 => AuthChange::EnablePrivately { token_key: input.bytes()? },
+        13 => AuthChange::ReplaceTokenKey { token_key: input.bytes()? },
         found => return Err(DecodeError::Tag { what: "change of users and roles", found }),
     })
 }

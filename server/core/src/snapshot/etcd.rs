@@ -29,6 +29,7 @@ pub use self::log::{Damage, Entry, Log, Record};
 pub use self::message::with_remaining;
 pub use self::records::{Packer, record_key};
 pub use self::replay::Replay;
+pub use self::tables::names_left_out;
 pub use self::tail::Tail;
 
 /// The buckets that etcd expects, in order. It stops if one of them is missing.

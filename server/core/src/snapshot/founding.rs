@@ -8,7 +8,8 @@
 //! - Index and term. If an operator forgot to stop an old member, its log ends before the new one begins, so it can
 //!   follow but never lead.
 //!
-//! All members create the same state from the same file: nothing here is random.
+//! All members create the same state from the same file: nothing here is random. So the state has no secret for tokens,
+//! even if the file has one: the first leader chooses it.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::checkpoint::{Meta, Table};
 use crate::codec::DecodeError;
 use crate::command::{AlarmChange, Membership};
 use crate::ids::{Index, LogId, MemberId, Revision, Term};
-use crate::tables::{Member, Rows, Tables};
+use crate::tables::{Member, Rows, Tables, without_token_key};
 
 /// Number of log positions skipped after the snapshot.
 const ENTRIES_SKIPPED: u64 = 1_000_000_000;
@@ -38,18 +39,19 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// Processes a piece of the snapshot. Returns it if it is a block, or a row to be stored unchanged.
+    /// Processes a piece of the snapshot. Returns it if it is a block, or a row to be stored.
     pub fn take(&mut self, piece: Piece) -> Result<Option<Piece>, DecodeError> {
         match &piece {
             Piece::Header { meta, .. } => self.header = Some((**meta).clone()),
             Piece::Row { table, id, row } => {
                 self.before.recover(*table, id, row);
-                self.after.recover(*table, id, row);
+                let row = without_token_key(*table, id, row.clone())?;
+                self.after.recover(*table, id, &row);
                 if matches!(table, Table::Member | Table::Removed | Table::Alarm) {
-                    self.tables.recover(*table, id, row.clone())?;
+                    self.tables.recover(*table, id, row)?;
                 } else {
                     self.rows += 1;
-                    return Ok(Some(piece));
+                    return Ok(Some(Piece::Row { table: *table, id: id.clone(), row }));
                 }
             }
             Piece::Block { .. } => {

@@ -113,6 +113,8 @@ fn auth_commands() -> Vec<Command> {
             key: "a".into(),
             range_end: "b".into(),
         }),
+        Command::Auth(AuthChange::EnablePrivately { token_key: "secret".into() }),
+        Command::Auth(AuthChange::ReplaceTokenKey { token_key: "secret".into() }),
     ]
 }
 

@@ -67,7 +67,7 @@ fn entries(records: &[Record]) -> Result<Vec<Record>, DecodeError> {
 
 fn replay(records: &[Record]) -> Result<Replay, Fatal> {
     let version = Some(ClusterVersion { major: 3, minor: 5 });
-    let mut replay = Replay::new(Arc::new(MemStore::new()), Bytes::from_static(b"key"), version)?;
+    let mut replay = Replay::new(Arc::new(MemStore::new()), version)?;
     for record in records {
         if let Record::Entry(entry) = record {
             replay.apply(entry.clone())?;

@@ -5,15 +5,18 @@
 use std::sync::Arc;
 
 use kvd_bbolt::Db;
+use kvd_core::auth::{AuthChange, ROOT};
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::checkpoint::{Checkpoint, CheckpointStore};
-use kvd_core::command::{Membership, RangeQuery};
+use kvd_core::command::{AlarmChange, AlarmKind, Command, Membership, RangeQuery};
 use kvd_core::event::KeyValue;
+use kvd_core::excess::{Excess, check_command};
 use kvd_core::ids::{LeaseId, MemberId, Revision};
+use kvd_core::limits::ALARMS_MAX;
 use kvd_core::outcome::Rejection;
 use kvd_core::range::KeyRange;
 use kvd_core::snapshot::Piece;
-use kvd_core::snapshot::etcd::{Import, Imported, KEY, OWN, Packer};
+use kvd_core::snapshot::etcd::{Import, Imported, KEY, OWN, Packer, names_left_out};
 use kvd_core::snapshot::file::Plan;
 use kvd_core::snapshot::founding::Founding;
 use kvd_core::snapshot::proof::Proof;
@@ -65,7 +68,7 @@ fn read(file: &[u8], own: bool) -> (Imported, Vec<Piece>) {
         }
     }
     blocks.extend(packer.finish());
-    (import.finish(false, b"secret").expect("is sound"), blocks)
+    (import.finish(false).expect("is sound"), blocks)
 }
 
 /// The first checkpoint of a new cluster.
@@ -179,4 +182,74 @@ proptest! {
         state.apply(&blank, false).expect("applies");
         state.check().expect("holds");
     }
+}
+
+/// A state after these commands.
+fn after(commands: impl IntoIterator<Item = Command>) -> State {
+    let mut state = open(Arc::default());
+    for entry in common::entries(commands.into_iter().collect()) {
+        state.apply(&entry, false).unwrap().outcome.unwrap();
+    }
+    state.publish();
+    state
+}
+
+/// The state of a cluster that is restored from the file.
+fn restored(file: &[u8], own: bool) -> View {
+    let (imported, history) = read(file, own);
+    let store = Arc::new(MemStore::new());
+    store.commit(&founded(&imported, history, &members(), 0)).unwrap();
+    let state = open(store);
+    state.check().unwrap();
+    state.view()
+}
+
+#[test]
+fn a_file_lacks_the_secret_of_tokens() {
+    const SECRET: &[u8] = b"the secret of tokens";
+    for is_on in [true, false] {
+        let changes = [
+            AuthChange::UserAdd { name: ROOT.into(), password: None },
+            AuthChange::UserGrant { user: ROOT.into(), role: ROOT.into() },
+            AuthChange::Enable { token_key: SECRET.into() },
+        ];
+        let changes = changes.into_iter().chain((!is_on).then_some(AuthChange::Disable));
+        let file = file(&after(changes.map(Command::Auth)), 4096);
+        assert!(!file.windows(SECRET.len()).any(|bytes| bytes == SECRET));
+        for own in [true, false] {
+            assert_eq!(restored(&file, own).auth().lacks_token_key(), is_on);
+        }
+    }
+}
+
+/// Release a91b04f accepted names that are too long for keys of etcd's database.
+#[test]
+fn users_and_roles_beyond_the_limits_are_saved() {
+    let names = [32_768, 32_769, 1_200_000].map(|bytes| "n".repeat(bytes));
+    let changes = names.iter().flat_map(|name| {
+        [
+            AuthChange::RoleAdd { name: name.clone() },
+            AuthChange::UserAdd { name: name.clone(), password: None },
+            AuthChange::UserGrant { user: name.clone(), role: name.clone() },
+        ]
+    });
+    let state = after(changes.map(Command::Auth));
+    let (old, file) = (state.view(), file(&state, 1 << 20));
+    assert!(restored(&file, true).auth() == old.auth());
+    assert!(restored(&file, false).auth().roles().eq([&names[0]]), "etcd gets what it can store");
+    assert_eq!(names_left_out(old.auth()), 4);
+}
+
+#[test]
+fn only_members_raise_alarms_beyond_the_limit() {
+    let raise = |id| {
+        Command::Alarm(AlarmChange { raise: true, member: MemberId(id), kind: AlarmKind::NoSpace })
+    };
+    let state = after((100..).take(ALARMS_MAX).map(raise));
+    let view = state.view();
+    assert_eq!(check_command(&view, &raise(99)), Err(Excess::Alarms));
+    for id in [0, 1, 100] {
+        assert_eq!(check_command(&view, &raise(id)), Ok(()), "{id}");
+    }
+    assert!(restored(&file(&state, 4096), false).alarms().is_empty());
 }

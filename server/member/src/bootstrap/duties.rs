@@ -9,7 +9,7 @@ use crate::node::reclaim::{self, Asked};
 use crate::node::upkeep::{self, Retention};
 use crate::node::{
     Node, agreement, alarms, avoidance, compactor, contact, members, presence, quota, removal,
-    succession, versions,
+    succession, token_key, versions,
 };
 
 impl Starting {
@@ -51,6 +51,8 @@ impl Starting {
         let started_with = self.config.founders.clone();
         tokio::spawn(removal::notice(Arc::clone(node), started_with, shutdown.clone()));
         tokio::spawn(versions::follow(Arc::clone(node), shutdown.clone()));
+        let random = Arc::clone(&self.world.random);
+        tokio::spawn(token_key::replace(Arc::clone(node), random, shutdown.clone()));
         tokio::spawn(presence::keep(Arc::clone(node), shutdown.clone()));
         tokio::spawn(agreement::compare(Arc::clone(node), stores, shutdown.clone()));
         tokio::spawn(upkeep::become_ready(

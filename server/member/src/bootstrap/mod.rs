@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use kvd_config::{AutoCompaction, Topology};
 use kvd_core::checkpoint::Meta;
+use kvd_core::excess::{Excess, check_name, check_urls};
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId};
 use kvd_core::members::Rules;
 use kvd_core::state::{Options as StateOptions, State};
@@ -142,7 +143,7 @@ pub struct World {
     pub space: watch::Receiver<Level>,
     /// Whether a checkpoint of so many bytes can be written.
     pub room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
-    /// Random numbers.
+    /// Random numbers, also for secrets.
     pub random: Random,
     /// Metrics.
     pub meters: Meters,
@@ -173,6 +174,12 @@ pub struct Starting {
 
 /// Opens the log. After this the peer port may be served, so that peers can identify this member.
 pub fn open(config: MemberConfig, world: World) -> Result<Starting, StartError> {
+    let check = |flag: &str, checked: Result<(), Excess>| {
+        checked.map_err(|excess| StartError::Cluster(format!("--{flag}: {excess}")))
+    };
+    check("name", check_name(&config.name))?;
+    check("advertise-client-urls", check_urls(&config.client_urls))?;
+    check("initial-advertise-peer-urls", check_urls(&config.peer_urls))?;
     let own = Identity {
         cluster_id: config.cluster_id,
         member_id: config.member_id,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::ids::{LogId, Revision};
+use kvd_core::snapshot::etcd::names_left_out;
 use kvd_core::snapshot::file::{FileStream, Plan};
 use kvd_core::view::{Access, ReadError};
 use ring::digest;
@@ -115,6 +116,13 @@ impl Sending {
         let file = self.planned(plan).await?;
         let (left_bytes, revision) = (file.size_bytes(), file.view().revision());
         tracing::info!(bytes = left_bytes, %revision, "sending a snapshot to a client");
+        let count = names_left_out(file.view().auth());
+        if count > 0 {
+            tracing::warn!(
+                count,
+                "users or roles have names that are too long for etcd: only kvd restores them from this snapshot"
+            );
+        }
         let reading = Reading { file, hash: digest::Context::new(&digest::SHA256), left_bytes };
         let limit = limit(left_bytes);
         tokio::time::timeout(limit, self.parts(reading)).await.unwrap_or_else(|_elapsed| {

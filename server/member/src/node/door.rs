@@ -89,12 +89,16 @@ impl Node {
 
     /// Proposes a command, and answers once it is visible on this member. If a request with the same id was applied
     /// before, it is not applied again: the caller gets the original answer.
-    pub async fn write(&self, caller: &Caller, command: Command) -> Result<Applied, RequestError> {
+    pub async fn write(
+        &self,
+        caller: &Caller,
+        mut command: Command,
+    ) -> Result<Applied, RequestError> {
         self.check(caller)?;
         self.belongs().await?;
-        if matches!(command, Command::Auth(_)) {
+        if matches!(command, Command::Auth(_) | Command::Alarm(_)) {
             // Rare steps are boxed, so that the future of each write stays small.
-            Box::pin(self.ensure_auth_is_known()).await?;
+            Box::pin(self.prepare(&mut command)).await?;
         }
         if caller.user == User::Anonymous && self.published.view().auth().enabled {
             // The state machine would refuse it, too, but then it would be in the log. Authentication may have been
@@ -132,9 +136,9 @@ impl Node {
         Arc::clone(self.published.view().auth())
     }
 
-    /// The same, once this member has applied the entry at this index.
+    /// The same, once this member has applied the entry at this index, and tokens have a secret.
     pub async fn auth_since(&self, index: Index) -> Result<Arc<Auth>, RequestError> {
-        let view = tokio::time::timeout(self.proposer.timeout, self.published.at_least(index));
+        let view = tokio::time::timeout(self.proposer.timeout, self.view_with_token_key(index));
         let view = view.await.map_err(|_elapsed| Unavailable::Timeout)?;
         Ok(Arc::clone(view.auth()))
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::excess::check_members;
 use kvd_core::ids::{Index, MemberId};
 use kvd_core::members::{MemberChange, Refused};
 use kvd_core::outcome::Applied;
@@ -35,6 +36,7 @@ impl Node {
         &self,
         change: MemberChange,
     ) -> Result<Members, RequestError> {
+        check_members(&self.view(), &change)?;
         let (proposer, own) = (&self.proposer, self.own.member_id);
         let (deadline, before) = (Instant::now() + proposer.timeout, proposer.raft.leader());
         let applied = proposer.until_applied(deadline, || proposer.change(&change)).await?;

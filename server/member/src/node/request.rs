@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvd_core::command::{AlarmKind, ClusterVersion};
+use kvd_core::excess::Excess;
 use kvd_core::ids::{ClusterId, Index, MemberId, Revision, Term};
 use kvd_core::outcome::Rejection;
 use kvd_core::sessions::RequestCounts;
@@ -27,6 +28,9 @@ pub enum RequestError {
     /// Every member refuses it the same way.
     #[error(transparent)]
     Rejected(#[from] Rejection),
+    /// It exceeds a limit, and did not reach the log.
+    #[error(transparent)]
+    Excess(#[from] Excess),
     /// This member cannot serve it now.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),

@@ -73,7 +73,7 @@ impl Node {
     }
 
     /// The minor versions of the other members; `None` for a member that does not answer.
-    async fn ask_versions(&self) -> BTreeMap<MemberId, Option<u32>> {
+    pub(super) async fn ask_versions(&self) -> BTreeMap<MemberId, Option<u32>> {
         let mut others = self.view().membership().1.nodes.clone();
         others.remove(&self.own.member_id);
         let peers = &self.proposer.peers;

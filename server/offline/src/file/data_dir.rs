@@ -5,13 +5,11 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kvd_core::codec::DecodeError;
-use kvd_core::snapshot::etcd::{Damage, Entry, Imported, Log, Record, Replay, Tail};
-use ring::digest;
+use kvd_core::snapshot::etcd::{Damage, Imported, Log, Record, Replay, Tail};
 
 use super::overlay::Overlay;
-use super::{FileError, READ_BYTES, secret};
+use super::{FileError, READ_BYTES};
 
 /// An open data directory. No etcd can use it meanwhile.
 pub(super) struct DataDir {
@@ -40,19 +38,11 @@ impl DataDir {
     }
 
     /// Applies the requests that the log has and the database lacks; `None` if there are none. Checks the whole log
-    /// first. `hash` is the database's.
-    pub(super) fn replay(
-        &self,
-        state: &Imported,
-        mut hash: digest::Context,
-    ) -> Result<Option<Replay>, FileError> {
+    /// first.
+    pub(super) fn replay(&self, state: &Imported) -> Result<Option<Replay>, FileError> {
         let segments = segments(&self.root.join("member/wal"))?;
         let mut tail = Tail::after(state.meta.applied.index);
         let end = read(&segments, |record, place| {
-            // The log can have users whom the database lacks. Without their passwords, the secret could be guessed.
-            if let Record::Entry(Entry { request: Some(request), .. }) = &record {
-                hash.update(request);
-            }
             tail.take(&record).map_err(|error| place.damaged(error))
         })?;
         tail.check().map_err(|error| end.damaged(error))?;
@@ -60,8 +50,7 @@ impl DataDir {
             return Ok(None);
         }
         let overlay = Overlay::new(self.database()?, state.clone())?;
-        let token_key = Bytes::copy_from_slice(secret(hash).as_ref());
-        let mut replay = Replay::new(Arc::new(overlay), token_key, state.version)?;
+        let mut replay = Replay::new(Arc::new(overlay), state.version)?;
         read(&segments, |record, _place| match record {
             Record::Entry(entry) if tail.has(&entry) => Ok(replay.apply(entry)?),
             _ => Ok(()),

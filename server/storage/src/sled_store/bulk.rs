@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Meta, StoreError, Table};
 
 use super::batch::Batch;
+use super::long_ids::{stored_id, stored_row};
 use super::meta::{Covered, digest};
 use super::{SledStore, commit, keys, verify};
 
@@ -46,11 +47,8 @@ impl Bulk {
 
     /// Writes a row.
     pub(crate) fn row(&mut self, table: Table, id: &[u8], row: &Bytes) -> Result<(), StoreError> {
-        if id.len() > keys::ROW_ID_BYTES_MAX {
-            return Err(StoreError::Corrupt(format!("a row's id has {} bytes", id.len())));
-        }
         self.rows += 1;
-        self.write(&keys::row(table, id, ROW_SEQUENCE), row)
+        self.write(&keys::row(table, &stored_id(id), ROW_SEQUENCE), &stored_row(id, row))
     }
 
     fn write(&mut self, name: &[u8], payload: &[u8]) -> Result<(), StoreError> {

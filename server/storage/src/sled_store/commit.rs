@@ -13,6 +13,7 @@ use kvd_core::ids::ChangeId;
 use super::batch::Batch;
 use super::dead_ranges::DeadRanges;
 use super::keys::{self, Name};
+use super::long_ids::{stored_id, stored_row};
 use super::meta::{Covered, digest};
 use super::throttle::Throttle;
 use super::{SledStore, failed, garbage, items, verify};
@@ -243,12 +244,11 @@ fn plan_rows(
         checkpoint.rows.iter().map(|(table, id, row)| ((*table, id), row)).collect();
     let mut throttle = Throttle::new(store);
     for ((table, id), row) in changes {
-        if id.len() > keys::ROW_ID_BYTES_MAX {
-            return Err(StoreError::Corrupt(format!("a row's id has {} bytes", id.len())));
-        }
-        plan.dead.extend(store.live_rows(&keys::rows_of(table, id))?);
+        let stored = stored_id(id);
+        plan.dead.extend(store.live_rows(&keys::rows_of(table, &stored))?);
         if let Some(row) = row {
-            plan.records.insert(keys::row(table, id, checkpoint.meta.sequence), row.clone());
+            plan.records
+                .insert(keys::row(table, &stored, checkpoint.meta.sequence), stored_row(id, row));
         }
         throttle.step();
     }

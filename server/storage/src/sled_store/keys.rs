@@ -23,7 +23,8 @@ pub(crate) const META: u8 = b'm';
 /// First byte of every garbage mark's name.
 pub(crate) const GARBAGE: u8 = b'g';
 
-/// Limit on the length of a table row's id in bytes; escaped, it is at most twice as long, which is a third of an item.
+/// Bytes of the longest id of a row that is stored as it is; see [`super::long_ids`]. Escaped, it is at most twice as
+/// long, which is a third of an item.
 pub(crate) const ROW_ID_BYTES_MAX: usize = 1024;
 
 const SIGN: u64 = 1 << 63;

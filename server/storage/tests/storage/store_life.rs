@@ -1,6 +1,7 @@
 //! The life of a checkpoint store: real syncs, counted attempts to open it, garbage collection, concurrent readers, and
 //! arriving snapshots.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -307,4 +308,34 @@ fn two_stores_are_open_at_once() {
     assert_eq!(first.block(block_id(2, 1)).unwrap().unwrap(), "one");
     drop(first);
     assert_eq!(second.block(block_id(2, 5)).unwrap().unwrap(), "two");
+}
+
+#[test]
+fn rows_with_ids_of_any_length_are_stored() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = |store: &SledStore| {
+        let mut rows = BTreeMap::new();
+        let mut visit = |_table, id: Bytes, row: Bytes| {
+            rows.insert(id.len(), (id, row));
+            Ok(())
+        };
+        store.rows(&mut visit).unwrap();
+        rows.into_values().collect::<Vec<_>>()
+    };
+    // Zeros are escaped in names, so they take most room.
+    let [a, b, c, d] = [1024, 1025, 40_000, 40_001].map(|bytes| Bytes::from(vec![0; bytes]));
+    let store = open(&folder.path().join("state-1")).unwrap();
+    let first = [&a, &b, &c, &d]
+        .into_iter()
+        .fold(checkpoint(1), |all, id| all.row(Table::Auth, id.clone(), "old"));
+    store.commit(&first.rows(4).build()).unwrap();
+    let second =
+        checkpoint(2).row(Table::Auth, c.clone(), "new").delete(Table::Auth, d).rows(3).build();
+    store.commit(&second).unwrap();
+    let expected = [(a, "old"), (b, "old"), (c, "new")].map(|(id, row)| (id, Bytes::from(row)));
+    assert!(rows(&store) == expected);
+
+    let mut receiver = Receiver::new(open(&folder.path().join("state-2")).unwrap()).unwrap();
+    expected.iter().for_each(|(id, row)| receiver.put_row(Table::Auth, id, row).unwrap());
+    assert!(rows(&receiver.finish(second.meta).unwrap()) == expected);
 }

@@ -9,16 +9,20 @@ use super::message::encode_lease;
 use super::records::{TOMBSTONE, record_key};
 use super::tables::{Entries, entries};
 use super::{BUCKETS, DIGEST, KEY, LEASE, OWN, share};
+use crate::auth::Auth;
 use crate::checkpoint::Table;
-use crate::codec::{DecodeError, decode_lease};
+use crate::codec::{DecodeError, decode_lease, encode_auth};
 use crate::ids::{ChangeId, LeaseId};
 use crate::lease::table::LeaseTerms;
 use crate::outcome::Fatal;
-use crate::tables::row_id;
+use crate::tables::{row_hash, row_id};
 use crate::view::{Access, ReadError, View};
 
 /// Number of table rows in one step, and in one value of [`OWN`].
 const ROWS: usize = 512;
+
+/// Bytes after which a value of [`OWN`] takes no further row.
+const OWN_BYTES: usize = 1 << 20;
 
 /// A part of the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,11 +62,20 @@ enum Part {
 }
 
 impl Content {
-    /// The content at the moment of the capture.
+    /// The content at the moment of the capture, without the secret of tokens.
     #[must_use]
     pub fn new(capture: Capture) -> Self {
-        let Capture { blocks, meta, rows, .. } = capture;
+        let Capture { blocks, mut meta, rows, .. } = capture;
         let mut rows: Vec<_> = rows.collect();
+        let is_auth =
+            |(table, id, _): &&mut (Table, Bytes, Bytes)| *table == Table::Auth && id.is_empty();
+        if let Some((table, id, row)) = rows.iter_mut().find(is_auth) {
+            let mut auth = Auth::clone(blocks.view.auth());
+            auth.forget_token_key();
+            meta.live_hash = meta.live_hash.wrapping_sub(row_hash(*table, id, row));
+            *row = encode_auth(&auth);
+            meta.live_hash = meta.live_hash.wrapping_add(row_hash(*table, id, row));
+        }
         rows.sort_unstable_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
         let leases = rows.partition_point(|(table, ..)| *table == Table::Lease);
         let header = Piece::Header { meta: Box::new(meta), base: None };
@@ -148,19 +161,23 @@ impl Content {
         Ok(())
     }
 
-    /// The header and all rows in values of [`ROWS`] pieces each, then the digest.
+    /// The header and all rows in values of up to [`ROWS`] pieces each, then the digest.
     fn own<E>(
         &mut self,
         from: usize,
         take: &mut impl FnMut(Item<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let end = self.rows.len().min(from + ROWS);
+        let mut end = from;
         let mut pieces = BytesMut::new();
         if from == 0 {
             self.header.encode_to(&mut pieces);
         }
-        for (table, id, row) in &self.rows[from..end] {
+        for (table, id, row) in self.rows[from..].iter().take(ROWS) {
             Piece::Row { table: *table, id: id.clone(), row: row.clone() }.encode_to(&mut pieces);
+            end += 1;
+            if pieces.len() >= OWN_BYTES {
+                break;
+            }
         }
         let number = u32::try_from(from).expect("a state has fewer rows than fit into memory");
         take(Item::Entry(&number.to_be_bytes(), &pieces))?;

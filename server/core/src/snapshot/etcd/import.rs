@@ -11,7 +11,7 @@ use super::tables::{
     AUTH_ENABLED, AUTH_REVISION, COMPACTED, INDEX, TERM, VERSION, VOTERS, voters_text,
 };
 use super::{DIGEST, KEY, LEASE, OWN, message, share};
-use crate::auth::{Auth, Loaded};
+use crate::auth::Auth;
 use crate::checkpoint::{Meta, Table};
 use crate::codec::{DecodeError, encode_lease};
 use crate::command::{AlarmKind, ClusterVersion, Membership};
@@ -112,12 +112,12 @@ impl Import {
             b"auth" if key == AUTH_REVISION => self.auth.revision = row_id(value)?,
             b"authUsers" => {
                 // No token of the old cluster is valid in a new one, so this only has to be the same on all members.
-                let user = Loaded::User(message::decode_user(value.clone(), 0)?);
-                self.auth.load(name(key)?, user);
+                let user = message::decode_user(value.clone(), 0)?;
+                self.auth.set_user(name(key)?, Some(user));
             }
             b"authRoles" => {
-                let role = Loaded::Role(message::decode_role(value.clone())?);
-                self.auth.load(name(key)?, role);
+                let role = message::decode_role(value.clone())?;
+                self.auth.set_role(name(key)?, Some(role));
             }
             b"meta" if key == INDEX => self.index = Index(row_id(value)?),
             b"meta" if key == TERM => self.term = Term(row_id(value)?),
@@ -141,9 +141,8 @@ impl Import {
         Ok(())
     }
 
-    /// Call it after the last entry. `is_whole` says that a hash has proved the file; `secret` must be hard to guess for
-    /// anyone who has not read the file, and signs the tokens of users.
-    pub fn finish(mut self, is_whole: bool, secret: &[u8]) -> Result<Imported, DecodeError> {
+    /// Call it after the last entry. `is_whole` says that a hash has proved the file.
+    pub fn finish(mut self, is_whole: bool) -> Result<Imported, DecodeError> {
         let own = std::mem::take(&mut self.own);
         if own.digest == Some(self.digest) {
             return self.continued(own);
@@ -156,7 +155,7 @@ impl Import {
         if is_as_left && !is_whole {
             return Err(DecodeError::Contradiction("its content is not what kvd wrote"));
         }
-        Ok(self.converted(secret))
+        Ok(self.converted())
     }
 
     /// The state as kvd knew it.
@@ -179,7 +178,7 @@ impl Import {
     }
 
     /// etcd's state as kvd would have it.
-    fn converted(mut self, secret: &[u8]) -> Imported {
+    fn converted(mut self) -> Imported {
         // etcd keeps a key whose lease is missing for ever, and so does the longest possible lease.
         let for_ever = LeaseTerms {
             ttl_seconds: LEASE_TTL_SECONDS_MAX,
@@ -188,9 +187,6 @@ impl Import {
         };
         for id in self.live.leases() {
             self.leases.entry(id).or_insert(for_ever);
-        }
-        if self.auth.enabled {
-            self.auth.token_key = Bytes::copy_from_slice(secret);
         }
         let auth = std::mem::take(&mut self.auth).into();
         let alarms = std::mem::take(&mut self.alarms).into();
@@ -237,6 +233,6 @@ impl Own {
     }
 }
 
-fn name(key: &[u8]) -> Result<String, DecodeError> {
-    String::from_utf8(key.to_vec()).map_err(|_| DecodeError::Text)
+fn name(key: &[u8]) -> Result<&str, DecodeError> {
+    str::from_utf8(key).map_err(|_| DecodeError::Text)
 }

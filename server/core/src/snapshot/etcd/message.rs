@@ -165,7 +165,7 @@ pub(super) fn decode_role(value: Bytes) -> Result<Role, DecodeError> {
         Ok(())
     })?;
     permissions.sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
-    Ok(Role { permissions })
+    Ok(Role::new(permissions))
 }
 
 fn encode_permission(permission: &Permission) -> Vec<u8> {
@@ -229,7 +229,7 @@ mod tests {
 
         let (key, range_end) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
         let permission = Permission { kind: PermissionKind::ReadWrite, key, range_end };
-        let role = Role { permissions: vec![permission] };
+        let role = Role::new(vec![permission]);
         let encoded = encode_role("r", &role);
         assert_eq!(hex(&encoded), "0a0172120808021201611a0162");
         assert_eq!(decode_role(encoded.into()), Ok(role));

@@ -32,21 +32,18 @@ const CHECKPOINT_BYTES: u64 = 32 << 20;
 pub struct Replay {
     store: Arc<dyn CheckpointStore>,
     state: State,
-    token_key: Bytes,
     /// The old cluster's version, from which the rules about rights follow.
     version: Option<ClusterVersion>,
 }
 
 impl Replay {
-    /// Begins with a store that has the database's state. `token_key` becomes the secret of users' tokens if the log
-    /// turns authentication on. `version` is the old cluster's.
+    /// Begins with a store that has the database's state. `version` is the old cluster's.
     pub fn new(
         store: Arc<dyn CheckpointStore>,
-        token_key: Bytes,
         version: Option<ClusterVersion>,
     ) -> Result<Self, Fatal> {
         let state = State::open(Arc::clone(&store), Options::DEFAULT)?;
-        Ok(Self { store, state, token_key, version })
+        Ok(Self { store, state, version })
     }
 
     /// Applies the next entry. Ignores an entry that was applied before.
@@ -98,7 +95,7 @@ impl Replay {
 
     /// The command of a request; `None` if it changes nothing, or if etcd refuses it.
     fn command(&mut self, request: Bytes) -> Result<Option<Command>, DecodeError> {
-        let Request { actor, command } = request::decode(request, &self.token_key)?;
+        let Request { actor, command } = request::decode(request)?;
         let view = self.state.view();
         let Some(mut command) = command.filter(|command| self.permits(&view, &actor, command))
         else {
@@ -175,7 +172,7 @@ mod tests {
     impl Log {
         fn new() -> Self {
             let store = Arc::new(MemStore::new());
-            let replay = Replay::new(store, Bytes::from_static(b"key"), None).unwrap();
+            let replay = Replay::new(store, None).unwrap();
             Self { replay, user: ("", 0) }
         }
 

@@ -32,8 +32,8 @@ pub(super) struct Request {
     pub(super) command: Option<Command>,
 }
 
-/// Reads a request. `token_key` becomes the secret of users' tokens if the request turns authentication on.
-pub(super) fn decode(request: Bytes, token_key: &Bytes) -> Result<Request, DecodeError> {
+/// Reads a request.
+pub(super) fn decode(request: Bytes) -> Result<Request, DecodeError> {
     let mut actor = Actor { user: String::new(), auth_revision: 0 };
     let (mut body, mut is_earlier_api) = (None, false);
     read(request, |field, value| {
@@ -56,13 +56,13 @@ pub(super) fn decode(request: Bytes, token_key: &Bytes) -> Result<Request, Decod
         Ok(())
     })?;
     let command = match body.filter(|_| !is_earlier_api) {
-        Some((field, body)) => command(field, body, token_key)?,
+        Some((field, body)) => command(field, body)?,
         None => None,
     };
     Ok(Request { actor, command })
 }
 
-fn command(kind: u64, body: Bytes, token_key: &Bytes) -> Result<Option<Command>, DecodeError> {
+fn command(kind: u64, body: Bytes) -> Result<Option<Command>, DecodeError> {
     Ok(Some(match kind {
         4 => Command::Put(put(body)?),
         5 => Command::DeleteRange(delete_range(body)?),
@@ -80,7 +80,8 @@ fn command(kind: u64, body: Bytes, token_key: &Bytes) -> Result<Option<Command>,
         9 => Command::LeaseRevoke(LeaseRevoke { id: LeaseId(Fields::of(body)?.signed(1)) }),
         10 => return alarm(&Fields::of(body)?),
         11 => lease_checkpoint(body)?,
-        1000 => Command::Auth(AuthChange::Enable { token_key: token_key.clone() }),
+        // The new cluster's first leader chooses the secret.
+        1000 => Command::Auth(AuthChange::EnablePrivately { token_key: Bytes::new() }),
         1011 => Command::Auth(AuthChange::Disable),
         1100..=1106 | 1200..=1204 => return Ok(auth_change(kind, body)?.map(Command::Auth)),
         1300 => {

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use kvd_bbolt::KEY_BYTES_MAX;
+
 use super::message::{encode_alarm, encode_role, encode_user};
 use super::records::record_key;
 use crate::auth::Auth;
@@ -37,12 +39,12 @@ pub(super) fn entries(bucket: &str, view: &View) -> Entries {
         "authRoles" => {
             let auth = view.auth();
             let role = |name: &str| Some((name.into(), encode_role(name, auth.role(name)?)));
-            auth.roles().filter_map(role).collect()
+            auth.roles().filter(|name| fits(name)).filter_map(role).collect()
         }
         "authUsers" => {
             let auth = view.auth();
             let user = |name: &str| Some((name.into(), encode_user(name, auth.user(name)?)));
-            auth.users().filter_map(user).collect()
+            auth.users().filter(|name| fits(name)).filter_map(user).collect()
         }
         "members" => {
             let members = view.members().present.iter();
@@ -55,6 +57,16 @@ pub(super) fn entries(bucket: &str, view: &View) -> Entries {
         "meta" => meta(view),
         _ => Entries::new(),
     }
+}
+
+/// Whether etcd's database can have a user or role with this name. Release a91b04f accepted longer ones.
+fn fits(name: &str) -> bool {
+    name.len() <= KEY_BYTES_MAX
+}
+
+/// The number of users and roles that only kvd's own bucket has, so that an etcd restored from the file lacks them.
+pub fn names_left_out(auth: &Auth) -> usize {
+    auth.users().chain(auth.roles()).filter(|name| !fits(name)).count()
 }
 
 fn auth(auth: &Auth) -> Entries {
