@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::certificate::Certificate;
-use crate::files::{Authorities, FileError, Identity, Source};
+use crate::files::{FileError, Identity, Source, Trusted};
 use crate::live::{Expiry, Live, Refreshed};
 use crate::protocol::Protocol;
 use crate::refusal::{Cause, End, Refusal, explained};
@@ -84,6 +84,8 @@ struct Side {
     config: Arc<ServerConfig>,
     /// The authority and the names in the server's certificate, for messages.
     own: String,
+    /// The authorities of clients; empty if clients need no certificate.
+    authorities: Vec<Certificate>,
 }
 
 /// Presents the same certificate to every client.
@@ -131,6 +133,15 @@ impl Acceptor {
         self.live.refresh()
     }
 
+    /// Whether both servers demand certificates, and none that one of them accepts passes the other's authorities.
+    #[must_use]
+    pub fn is_separate_from(&self, other: &Self) -> bool {
+        let (own, other) = (self.live.current(), other.live.current());
+        let (own, other) = (&own.authorities, &other.authorities);
+        let is_shared = |own: &Certificate| other.iter().any(|other| own.is_related_to(other));
+        !own.is_empty() && !other.is_empty() && !own.iter().any(is_shared)
+    }
+
     /// When the server's certificates and those of the authorities expire.
     #[must_use]
     pub fn expiries(&self) -> Vec<Expiry> {
@@ -155,29 +166,24 @@ impl ServerSettings {
         let builder = ServerConfig::builder_with_provider(self.protocol.provider())
             .with_protocol_versions(&self.protocol.versions())
             .map_err(|error| about_file(error.to_string()))?;
-        let builder = match &self.clients {
+        let checks = self.clients.as_ref().map(Clients::read).transpose()?;
+        let authorities = checks.iter().flat_map(ClientChecks::authorities).cloned().collect();
+        let builder = match checks {
             None => builder.with_client_cert_verifier(Arc::new(NoClientAuth)),
-            Some(clients) => builder.with_client_cert_verifier(Arc::new(clients.read()?)),
+            Some(checks) => builder.with_client_cert_verifier(Arc::new(checks)),
         };
         let mut config = builder.with_cert_resolver(Arc::new(Always(key)));
         config.alpn_protocols = ALPN.map(<[u8]>::to_vec).to_vec();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Side { config: Arc::new(config), own })
+        Ok(Side { config: Arc::new(config), own, authorities })
     }
 }
 
 impl Clients {
     fn read(&self) -> Result<ClientChecks, FileError> {
-        let authorities = match &self.authorities {
-            Some(file) => file.authorities()?,
-            None => Authorities::of_system()?,
-        };
+        let authorities = Trusted::read(self.authorities.as_ref())?;
         let revoked = self.revoked.as_ref().map_or(Ok(BTreeSet::new()), Source::revoked)?;
-        let checks = ClientChecks::new(authorities, revoked, self.allowed.clone());
-        checks.map_err(|reason| match &self.authorities {
-            Some(file) => file.error(reason),
-            None => Source::Text(Arc::default()).error(reason),
-        })
+        Ok(ClientChecks::new(authorities, revoked, self.allowed.clone()))
     }
 }

@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 
 use rustls::pki_types::UnixTime;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::X509Name;
+use x509_parser::x509::{X509Name, X509Version};
 
 use crate::files::{FileError, Source, plain_serial};
 
@@ -16,7 +17,7 @@ const RSA_BITS_MIN: usize = 2048;
 /// The owner, the names and the validity of a certificate. Times are seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The common name of the owner; empty if there is none.
+    /// The common name of the owner; empty if there is none. Of several, this is the last one, as in etcd.
     pub common_name: String,
     /// The organisations of the owner.
     pub organizations: Vec<String>,
@@ -34,6 +35,14 @@ pub struct Certificate {
     pub not_after: i64,
     /// Whether it may sign other certificates.
     pub is_authority: bool,
+    /// Whether a server may use it.
+    pub for_server: bool,
+    /// Whether its extensions let it vouch for other certificates if it is trusted.
+    may_sign: bool,
+    /// The whole names of its owner and of its authority, and its public key, in DER format.
+    subject: Vec<u8>,
+    signer: Vec<u8>,
+    key: Vec<u8>,
     /// The size of an RSA key, in bits.
     rsa_bits: Option<usize>,
 }
@@ -59,6 +68,12 @@ impl Certificate {
         };
         let organizations = read.subject().iter_organization();
         let organizations = organizations.filter_map(|name| name.as_str().ok().map(str::to_owned));
+        // Version 1 has no extensions, so it cannot be marked as an authority.
+        let may_sign = (read.is_ca() || read.version() == X509Version::V1)
+            && read.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
+        let usages = read.extended_key_usage();
+        let for_server =
+            usages.is_ok_and(|it| it.is_none_or(|it| it.value.server_auth || it.value.any));
         Some(Self {
             common_name: common_name(read.subject()).unwrap_or_default(),
             organizations: organizations.collect(),
@@ -69,6 +84,11 @@ impl Certificate {
             not_before: read.validity().not_before.timestamp(),
             not_after: read.validity().not_after.timestamp(),
             is_authority: read.is_ca(),
+            for_server,
+            may_sign,
+            subject: read.subject().as_raw().to_vec(),
+            signer: read.issuer().as_raw().to_vec(),
+            key: read.public_key().raw.to_vec(),
             rsa_bits,
         })
     }
@@ -100,6 +120,43 @@ impl Certificate {
         }
     }
 
+    /// Whether it is valid for a host name or an address. A `*` stands for one label.
+    #[must_use]
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        if let Ok(host) = host.parse::<IpAddr>() {
+            return self.addresses.iter().any(|own| own.to_canonical() == host.to_canonical());
+        }
+        let host = host.trim_end_matches('.');
+        let domain = host.split_once('.').map(|(_, domain)| domain);
+        self.dns_names.iter().any(|name| match name.strip_prefix("*.") {
+            Some(own) => domain.is_some_and(|domain| domain.eq_ignore_ascii_case(own)),
+            None => name.eq_ignore_ascii_case(host),
+        })
+    }
+
+    /// Whether its dates include this time.
+    pub(crate) fn is_valid_at(&self, now: i64) -> bool {
+        (self.not_before..=self.not_after).contains(&now)
+    }
+
+    /// Whether it vouches for the certificates that it signed, if it is trusted.
+    pub(crate) fn vouches_at(&self, now: i64) -> bool {
+        self.may_sign && self.is_valid_at(now)
+    }
+
+    /// Whether it names the owner of `other` as its authority. The signature is not checked.
+    pub(crate) fn names_as_signer(&self, other: &Self) -> bool {
+        self.signer == other.subject
+    }
+
+    /// Whether one certificate can pass both authorities: they are the same, or one is below the other.
+    pub(crate) fn is_related_to(&self, other: &Self) -> bool {
+        match self.subject == other.subject {
+            true => self.key == other.key,
+            false => self.names_as_signer(other) || other.names_as_signer(self),
+        }
+    }
+
     /// Why the cryptography library refuses its key, if it does.
     pub(crate) fn weakness(&self) -> Option<String> {
         let bits = self.rsa_bits.filter(|bits| *bits < RSA_BITS_MIN)?;
@@ -109,8 +166,19 @@ impl Certificate {
     }
 }
 
+/// The last common name. An earlier one never replaces it, because directories put a group there.
 fn common_name(name: &X509Name<'_>) -> Option<String> {
-    name.iter_common_name().next().and_then(|name| name.as_str().ok()).map(str::to_owned)
+    let last = name.iter_common_name().last()?;
+    let bytes = last.as_slice();
+    match last.attr_value().tag() {
+        // Go reads this as Latin-1.
+        Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(u16::from_be_bytes));
+            String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
+        }
+        _ => last.as_str().ok().map(str::to_owned),
+    }
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
@@ -121,7 +189,11 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 /// The time by which certificates are judged, in seconds since 1970.
 #[must_use]
 pub fn now() -> i64 {
-    i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX)
+    seconds(UnixTime::now())
+}
+
+pub(crate) fn seconds(time: UnixTime) -> i64 {
+    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
 /// A time in seconds since 1970, as `2026-12-31 23:59:59 UTC`.

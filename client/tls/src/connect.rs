@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::accept::Allowed;
 use crate::certificate::Certificate;
-use crate::files::{Authorities, FileError, Identity, Source};
+use crate::files::{FileError, Identity, Source, Trusted};
 use crate::live::{Expiry, Live, Refreshed};
 use crate::protocol::Protocol;
 use crate::refusal::{Cause, End, Refusal, explained};
@@ -96,6 +96,13 @@ impl Connector {
     /// Reads the files again if they have changed. New connections then use them.
     pub fn refresh(&self) -> Refreshed {
         self.live.refresh()
+    }
+
+    /// The certificate that servers get from this client.
+    #[must_use]
+    pub fn certificate(&self) -> Option<Certificate> {
+        let own = self.live.current().client_auth_cert_resolver.resolve(&[], &[])?;
+        Certificate::parse(own.cert.first()?)
     }
 
     /// Whether [`Self::refresh`] can find a change.
@@ -183,12 +190,8 @@ impl ClientSettings {
         let builder = if self.skips_verification {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(NoChecks))
         } else {
-            let authorities = match &self.authorities {
-                Some(file) => file.authorities()?,
-                None => Authorities::of_system()?,
-            };
-            let checks = ServerChecks::new(authorities, self.allowed.clone())
-                .map_err(|reason| about.error(reason))?;
+            let authorities = Trusted::read(self.authorities.as_ref())?;
+            let checks = ServerChecks::new(authorities, self.allowed.clone());
             builder.dangerous().with_custom_certificate_verifier(Arc::new(checks))
         };
         let mut config = match &self.identity {

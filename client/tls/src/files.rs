@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject as _, SectionKind};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
 use rustls::sign::CertifiedKey;
 use thiserror::Error;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
@@ -34,11 +34,13 @@ pub struct Identity {
     pub key: Source,
 }
 
-/// The authorities that an end trusts.
+/// A certificate that an end trusts.
 #[derive(Clone, Debug)]
-pub(crate) struct Authorities {
-    pub(crate) roots: Arc<RootCertStore>,
-    pub(crate) certificates: Vec<CertificateDer<'static>>,
+pub(crate) struct Trusted {
+    pub(crate) der: CertificateDer<'static>,
+    pub(crate) certificate: Certificate,
+    /// Its name and its key, which is all that the TLS library keeps.
+    pub(crate) anchor: TrustAnchor<'static>,
 }
 
 /// Why a file cannot be used, in one line that names it.
@@ -94,15 +96,11 @@ impl Source {
     }
 
     /// The authorities in the file, each of them usable.
-    pub(crate) fn authorities(&self) -> Result<Authorities, FileError> {
-        let certificates = self.certificates()?;
-        let mut roots = RootCertStore::empty();
-        for certificate in &certificates {
-            roots.add(certificate.clone()).map_err(|error| {
-                self.error(format!("a certificate of the file cannot be used: {error}"))
-            })?;
-        }
-        Ok(Authorities { roots: Arc::new(roots), certificates })
+    fn authorities(&self) -> Result<Vec<Trusted>, FileError> {
+        let all = self.certificates()?.into_iter().map(Trusted::new);
+        all.collect::<Result<_, _>>().map_err(|error| {
+            self.error(format!("a certificate of the file cannot be used: {error}"))
+        })
     }
 
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
@@ -155,19 +153,29 @@ impl fmt::Debug for Source {
     }
 }
 
-impl Authorities {
-    /// Those of the operating system.
-    pub(crate) fn of_system() -> Result<Self, FileError> {
-        let found = rustls_native_certs::load_native_certs();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(found.certs.iter().cloned());
-        if roots.is_empty() {
+impl Trusted {
+    fn new(der: CertificateDer<'static>) -> Result<Self, rustls::Error> {
+        let mut store = RootCertStore::empty();
+        store.add(der.clone())?;
+        let read = Certificate::parse(&der).zip(store.roots.pop());
+        let (certificate, anchor) = read.ok_or(rustls::CertificateError::BadEncoding)?;
+        Ok(Self { der, certificate, anchor })
+    }
+
+    /// The authorities in a file; without one, those of the operating system.
+    pub(crate) fn read(file: Option<&Source>) -> Result<Vec<Self>, FileError> {
+        if let Some(file) = file {
+            return file.authorities();
+        }
+        let found = rustls_native_certs::load_native_certs().certs;
+        let usable: Vec<Self> = found.into_iter().flat_map(Self::new).collect();
+        if usable.is_empty() {
             let name = "the certificates of the operating system".to_owned();
             let reason = "there are none: install ca-certificates, or name a file with authorities"
                 .to_owned();
             return Err(FileError { name, reason });
         }
-        Ok(Self { roots: Arc::new(roots), certificates: found.certs })
+        Ok(usable)
     }
 }
 

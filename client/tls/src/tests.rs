@@ -3,10 +3,16 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
+use rustls::pki_types::UnixTime;
+use rustls::server::danger::ClientCertVerifier as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
+use crate::files::Trusted;
 use crate::issue::{Authority, Issued, Order, self_signed};
+use crate::verify::ClientChecks;
 use crate::{
     Acceptor, Allowed, Cause, Certificate, ClientSettings, Clients, Connector, Identity, Protocol,
     Refreshed, Refusal, ServerSettings, Source,
@@ -295,4 +301,97 @@ async fn an_authority_is_replaced_while_both_are_in_use() {
     pair.server.identity = renewed("server");
     trusts(&mut pair, &new, &both);
     assert_eq!(pair.meet().await, (Ok(()), Ok(())), "the old one is dropped");
+}
+
+#[tokio::test]
+async fn the_owner_is_the_last_common_name() {
+    let owned = |last: DnValue| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "Users");
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), last);
+        let key = KeyPair::generate().unwrap();
+        Issued { certificate: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
+    };
+    let owner =
+        |issued: &Issued| Certificate::read(&text(&issued.certificate)).unwrap().remove(0).owner();
+    assert_eq!(owner(&owned(DnValue::BmpString("jürg".try_into().unwrap()))), "jürg");
+    assert_eq!(owner(&owned(DnValue::TeletexString("a_b".try_into().unwrap()))), "a_b");
+    let (mut pair, anna) = (Pair::new(), owned("anna".into()));
+    assert_eq!(owner(&anna), "anna");
+    pair.client.identity = Some(identity(&anna));
+    for (name, is_admitted) in [("anna", true), ("Users", false)] {
+        let allowed = Allowed::CommonNames(vec![name.to_owned()]);
+        let authorities = Some(text(&anna.certificate));
+        pair.server.clients = Some(Clients { authorities, revoked: None, allowed });
+        assert_eq!(pair.meet().await.0.is_ok(), is_admitted, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_valid_authority_vouches_for_others() {
+    let expired = Authority::create("old-ca", -2).unwrap();
+    let pinned = Authority::open(self_signed(&order("pinned")).unwrap()).unwrap();
+    for (signer, kind, why) in [
+        (expired, Cause::Expired, "old-ca, which expired at"),
+        (pinned, Cause::UnknownAuthority, "pinned, which is no authority"),
+    ] {
+        let (mut pair, signed) = (Pair::new(), identity(&signer.issue(&order("root")).unwrap()));
+        let alone = &signer.own().certificate;
+        let bundle = format!("{alone}{}", pair.authority.own().certificate);
+        let own = pair.client.identity.replace(signed.clone());
+        for trusted in [alone, &bundle] {
+            pair.server.clients.as_mut().unwrap().authorities = Some(text(trusted));
+            let (found, says) = cause(pair.meet().await.0);
+            assert!(found == kind && says.contains(why), "{says}");
+        }
+        (pair.client.identity, pair.client.authorities) = (own, Some(text(&bundle)));
+        assert_eq!(pair.meet().await, (Ok(()), Ok(())), "the other authority stays valid");
+        pair.server.identity = signed;
+        let (found, says) = cause(pair.meet().await.1);
+        assert!(found == kind && says.contains(why), "{says}");
+    }
+}
+
+#[test]
+fn an_authority_expires_while_its_file_stays() {
+    let authority = Authority::create("ca", 1).unwrap();
+    let trusted = Trusted::read(Some(&text(&authority.own().certificate))).unwrap();
+    let checks = ClientChecks::new(trusted, [].into(), Allowed::All);
+    let client = text(&authority.issue(&order("client")).unwrap().certificate);
+    let client = client.certificates().unwrap().remove(0);
+    let is_valid_after = |days: u64| {
+        let time = Duration::from_secs(UnixTime::now().as_secs() + days * 86_400);
+        checks.verify_client_cert(&client, &[], UnixTime::since_unix_epoch(time)).is_ok()
+    };
+    assert!(is_valid_after(0) && !is_valid_after(2));
+}
+
+#[test]
+fn a_wildcard_stands_for_one_label() {
+    let names = ["*.kvd", "M1", "::1"].map(str::to_owned).to_vec();
+    let issued = self_signed(&Order { names, ..order("x") }).unwrap();
+    let certificate = Certificate::read(&text(&issued.certificate)).unwrap().remove(0);
+    let fits = |host| certificate.is_valid_for(host);
+    assert!(["a.kvd", "a.KVD.", "m1", "0::1"].into_iter().all(fits));
+    assert!(!["kvd", "a.b.kvd", "m1.test", "x", "127.0.0.1"].into_iter().any(fits));
+}
+
+#[test]
+fn authorities_are_separate_unless_one_is_or_signs_the_other() {
+    let pair = Pair::new();
+    let port = |trusted: Option<&String>| {
+        let clients = trusted.map(|trusted| Clients {
+            authorities: Some(text(trusted)),
+            revoked: None,
+            allowed: Allowed::All,
+        });
+        Acceptor::new(ServerSettings { clients, ..pair.server.clone() }).unwrap()
+    };
+    let own = &pair.authority.own().certificate;
+    let is_separate = |other| port(Some(own)).is_separate_from(&port(other));
+    let namesake = Authority::create("test-ca", 30).unwrap().own().certificate.clone();
+    let (both, (_, below)) =
+        (format!("{namesake}{own}"), pair.authority.succeed("below", 30).unwrap());
+    assert!(is_separate(Some(&namesake)));
+    assert!(![None, Some(own), Some(&both), Some(&below)].into_iter().any(is_separate));
 }

@@ -4,16 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
+};
 
 use crate::accept::Allowed;
-use crate::certificate::{Certificate, date, now};
-use crate::files::Authorities;
+use crate::certificate::{Certificate, date, now, seconds};
+use crate::files::Trusted;
 use crate::protocol::provider;
 use crate::refusal::{Cause, End, Refusal, note};
 
@@ -24,7 +27,7 @@ const HINT_BYTES_MAX: usize = 16 << 10;
 /// The trusted authorities, and the end whose certificates they sign.
 #[derive(Debug)]
 struct Trust {
-    authorities: Vec<CertificateDer<'static>>,
+    authorities: Vec<Trusted>,
     /// The other end, which owns the certificates.
     owner: End,
 }
@@ -33,7 +36,8 @@ struct Trust {
 #[derive(Debug)]
 pub(crate) struct ClientChecks {
     trust: Trust,
-    chain: Arc<dyn ClientCertVerifier>,
+    /// The names of the authorities, by which clients choose a certificate.
+    hints: Vec<DistinguishedName>,
     revoked: BTreeSet<Vec<u8>>,
     allowed: Allowed,
 }
@@ -42,7 +46,6 @@ pub(crate) struct ClientChecks {
 #[derive(Debug)]
 pub(crate) struct ServerChecks {
     trust: Trust,
-    chain: Arc<WebPkiServerVerifier>,
     allowed: Allowed,
 }
 
@@ -84,17 +87,66 @@ macro_rules! checks_signatures {
 impl Trust {
     /// Accepts a certificate that is itself among the trusted ones, as Go does. The library would refuse one that may
     /// also sign others, which is what `openssl req -x509` makes.
-    fn knows(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let is_valid = |certificate: &Certificate| {
-            let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-            (certificate.not_before..=certificate.not_after).contains(&now)
+    fn knows(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Checked<bool> {
+        match self.authorities.iter().find(|one| one.der == *certificate) {
+            None => Ok(false),
+            Some(one) if one.certificate.is_valid_at(seconds(now)) => Ok(true),
+            Some(one) if one.certificate.not_after < seconds(now) => {
+                Err(CertificateError::Expired.into())
+            }
+            Some(_) => Err(CertificateError::NotValidYet.into()),
+        }
+    }
+
+    /// The authorities that vouch for others at this time. The library checks neither their dates nor whether they
+    /// are authorities, and one may expire while its file stays as it is.
+    fn roots(&self, now: UnixTime) -> RootCertStore {
+        let valid = self.authorities.iter().filter(|one| one.certificate.vouches_at(seconds(now)));
+        valid.map(|one| one.anchor.clone()).collect()
+    }
+
+    /// Explains why no trusted authority vouches for the certificate of `owner`, which came with `others`.
+    fn unknown(&self, owner: &str, own: &Certificate, others: &[CertificateDer<'_>]) -> Refusal {
+        let others: Vec<_> = others.iter().filter_map(|der| Certificate::parse(der)).collect();
+        let trusted = self.authorities.iter().map(|one| &one.certificate);
+        let is_signer =
+            |it: &&Certificate| others.iter().chain([own]).any(|one| one.names_as_signer(it));
+        let (mut signers, here) = (trusted.clone().filter(is_signer), now());
+        let is_void = signers.clone().all(|signer| !signer.vouches_at(here));
+        let Some(signer) = signers.next().filter(|_| is_void) else {
+            let mut known: Vec<String> = trusted.take(4).map(Certificate::owner).collect();
+            if self.authorities.len() > known.len() {
+                known.push("…".to_owned());
+            }
+            let (issuer, known) = (&own.issuer, known.join(", "));
+            let text = format!(
+                "{owner} was signed by {issuer}, which is not among the trusted authorities ({known})"
+            );
+            return Refusal::new(Cause::UnknownAuthority, text);
         };
-        self.authorities.iter().any(|one| one == certificate)
-            && Certificate::parse(certificate).is_some_and(|certificate| is_valid(&certificate))
+        let clock = format!("the clock here says {}", date(here));
+        let (cause, why) = if signer.not_after < here {
+            (Cause::Expired, format!("expired at {}; {clock}", date(signer.not_after)))
+        } else if signer.not_before > here {
+            (Cause::NotYetValid, format!("is valid only from {}; {clock}", date(signer.not_before)))
+        } else {
+            (Cause::UnknownAuthority, "is no authority: it lacks CA:TRUE or keyCertSign".to_owned())
+        };
+        let signer = signer.owner();
+        Refusal::new(
+            cause,
+            format!("{owner} depends on the trusted certificate {signer}, which {why}"),
+        )
     }
 
     /// Explains why a certificate is refused.
-    fn explain(&self, error: &Error, der: &CertificateDer<'_>, expected: Option<&ServerName<'_>>) {
+    fn explain(
+        &self,
+        error: &Error,
+        der: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        expected: Option<&ServerName<'_>>,
+    ) {
         let Error::InvalidCertificate(reason) = error else { return };
         let Some(certificate) = Certificate::parse(der) else { return };
         let owner = format!("the {}'s certificate ({})", self.owner.name(), certificate.owner());
@@ -127,18 +179,7 @@ impl Trust {
             // An unknown certificate that signed itself is reported as one that belongs to an authority.
             CertificateError::UnknownIssuer
             | CertificateError::BadSignature
-            | CertificateError::Other(_) => {
-                let known = self.authorities.iter().filter_map(|der| Certificate::parse(der));
-                let mut known: Vec<String> = known.take(4).map(|one| one.owner()).collect();
-                if self.authorities.len() > known.len() {
-                    known.push("…".to_owned());
-                }
-                let (issuer, known) = (&certificate.issuer, known.join(", "));
-                let text = format!(
-                    "{owner} was signed by {issuer}, which is not among the trusted authorities ({known})"
-                );
-                Refusal::new(Cause::UnknownAuthority, text)
-            }
+            | CertificateError::Other(_) => self.unknown(&owner, &certificate, others),
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
                 let purpose = match self.owner {
                     End::Client => "clientAuth",
@@ -158,14 +199,36 @@ impl Trust {
 
 impl ClientChecks {
     pub(crate) fn new(
-        authorities: Authorities,
+        authorities: Vec<Trusted>,
         revoked: BTreeSet<Vec<u8>>,
         allowed: Allowed,
-    ) -> Result<Self, String> {
-        let chain = WebPkiClientVerifier::builder_with_provider(authorities.roots, provider());
-        let chain = chain.build().map_err(|error| error.to_string())?;
-        let trust = Trust { authorities: authorities.certificates, owner: End::Client };
-        Ok(Self { trust, chain, revoked, allowed })
+    ) -> Self {
+        let all: RootCertStore = authorities.iter().map(|one| one.anchor.clone()).collect();
+        let mut hints = all.subjects();
+        if hints.iter().map(|name| name.as_ref().len() + 2).sum::<usize>() > HINT_BYTES_MAX {
+            hints.clear();
+        }
+        Self { trust: Trust { authorities, owner: End::Client }, hints, revoked, allowed }
+    }
+
+    pub(crate) fn authorities(&self) -> impl Iterator<Item = &Certificate> {
+        self.trust.authorities.iter().map(|one| &one.certificate)
+    }
+
+    /// Checks that a certificate is trusted, or that a trusted authority vouches for it.
+    fn check_chain(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Checked<()> {
+        if self.trust.knows(end_entity, now)? {
+            return Ok(());
+        }
+        let roots = Arc::new(self.trust.roots(now));
+        let chain = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
+        let chain = chain.map_err(|_no_roots| CertificateError::UnknownIssuer)?;
+        chain.verify_client_cert(end_entity, others, now).map(drop)
     }
 
     /// Refuses a certificate that is signed correctly, but was revoked or belongs to another client.
@@ -207,16 +270,14 @@ impl Allowed {
     }
 
     fn permits(&self, certificate: &CertificateDer<'_>) -> bool {
+        let certificate = || Certificate::parse(certificate);
         match self {
             Self::All => true,
-            Self::CommonNames(names) => Certificate::parse(certificate)
-                .is_some_and(|certificate| names.contains(&certificate.common_name)),
+            Self::CommonNames(names) => {
+                certificate().is_some_and(|it| names.contains(&it.common_name))
+            }
             Self::HostNames(names) => {
-                let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
-                names.iter().any(|name| {
-                    ServerName::try_from(name.as_str())
-                        .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
-                })
+                certificate().is_some_and(|it| names.iter().any(|name| it.is_valid_for(name)))
             }
         }
     }
@@ -224,9 +285,7 @@ impl Allowed {
 
 impl ClientCertVerifier for ClientChecks {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        let names = self.chain.root_hint_subjects();
-        let bytes: usize = names.iter().map(|name| name.as_ref().len() + 2).sum();
-        if bytes > HINT_BYTES_MAX { &[] } else { names }
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -235,11 +294,8 @@ impl ClientCertVerifier for ClientChecks {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Checked<ClientCertVerified> {
-        if !self.trust.knows(end_entity, now) {
-            self.chain
-                .verify_client_cert(end_entity, intermediates, now)
-                .inspect_err(|error| self.trust.explain(error, end_entity, None))?;
-        }
+        self.check_chain(end_entity, intermediates, now)
+            .inspect_err(|error| self.trust.explain(error, end_entity, intermediates, None))?;
         self.refuse(end_entity, intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -248,11 +304,25 @@ impl ClientCertVerifier for ClientChecks {
 }
 
 impl ServerChecks {
-    pub(crate) fn new(authorities: Authorities, allowed: Allowed) -> Result<Self, String> {
-        let chain = WebPkiServerVerifier::builder_with_provider(authorities.roots, provider());
-        let chain = chain.build().map_err(|error| error.to_string())?;
-        let trust = Trust { authorities: authorities.certificates, owner: End::Server };
-        Ok(Self { trust, chain, allowed })
+    pub(crate) fn new(authorities: Vec<Trusted>, allowed: Allowed) -> Self {
+        Self { trust: Trust { authorities, owner: End::Server }, allowed }
+    }
+
+    /// Checks that a certificate is for this name, and that it is trusted or a trusted authority vouches for it.
+    fn check_chain(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Checked<()> {
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        if !self.trust.knows(end_entity, now)? {
+            let (roots, known) =
+                (self.trust.roots(now), provider().signature_verification_algorithms);
+            verify_server_cert_signed_by_trust_anchor(&parsed, &roots, others, now, known.all)?;
+        }
+        verify_server_name(&parsed, name)
     }
 }
 
@@ -262,17 +332,12 @@ impl ServerCertVerifier for ServerChecks {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Checked<ServerCertVerified> {
-        let checked = if self.trust.knows(end_entity, now) {
-            ParsedCertificate::try_from(end_entity)
-                .and_then(|parsed| verify_server_name(&parsed, name))
-                .map(|()| ServerCertVerified::assertion())
-        } else {
-            self.chain.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
-        };
-        checked.inspect_err(|error| self.trust.explain(error, end_entity, Some(name)))?;
+        self.check_chain(end_entity, intermediates, name, now).inspect_err(|error| {
+            self.trust.explain(error, end_entity, intermediates, Some(name))
+        })?;
         self.allowed.check(end_entity, End::Server)?;
         Ok(ServerCertVerified::assertion())
     }
