@@ -1,11 +1,14 @@
 //! The file of `--config-file`: YAML with etcd's keys, where times are in nanoseconds. As in etcd, keys are matched in
 //! any case, the last of two equal keys wins, and only the first document is read.
 
+mod misplaced;
+
 use std::borrow::Cow;
 
 use serde_json::{Number, Value};
 use serde_saphyr::DuplicateKeyPolicy;
 
+pub(crate) use self::misplaced::check_beside;
 use super::ConfigError;
 use super::args::Given;
 use super::flags::{self, Flag, Kind, Role};
@@ -15,6 +18,7 @@ use super::nearest::nearest;
 const NESTED: &[(&str, &str)] = &[
     ("auto-tls", "client-transport-security.auto-tls"),
     ("cert-file", "client-transport-security.cert-file"),
+    ("client-cert-allowed-cn", "client-transport-security.allowed-cn"),
     ("client-cert-allowed-hostname", "client-transport-security.allowed-hostname"),
     ("client-cert-auth", "client-transport-security.client-cert-auth"),
     ("client-cert-file", "client-transport-security.client-cert-file"),
@@ -54,18 +58,14 @@ const NESTED: &[(&str, &str)] = &[
 ];
 
 /// Flags that have no key in files.
-const ABSENT: &[&str] = &[
-    "client-crl-file",
-    "config-file",
-    "peer-crl-file",
-    "raft-read-timeout",
-    "raft-write-timeout",
-    "version",
-];
+const ABSENT: &[&str] = &["config-file", "raft-read-timeout", "raft-write-timeout", "version"];
 
 /// Parses a file. Returns the values, and the keys that belong to no flag.
 pub(crate) fn read(bytes: &[u8]) -> Result<(Given, Vec<String>), ConfigError> {
-    let values = parse(&text(bytes)?)?;
+    let text = text(bytes)?;
+    let values = documents(&text, DuplicateKeyPolicy::LastWins, 1).pop().transpose();
+    let values = values.map_err(|error| invalid(&format!("error converting YAML: {error}")))?;
+    let values = values.unwrap_or(Value::Null);
     if !values.is_object() && !values.is_null() {
         return Err(invalid("the configuration file holds no keys"));
     }
@@ -74,8 +74,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(Given, Vec<String>), ConfigError> {
     for flag in flags::all().filter(stands_in_files) {
         for key in keys(flag) {
             known.push(key);
-            let value = key.split('.').try_fold(&values, |value, part| member(value, part));
-            let Some(value) = value.filter(|value| !value.is_null()) else { continue };
+            let Some(value) = value_at(&values, key) else { continue };
             let value = match (flag.name, value, text_of(flag.kind, value)) {
                 // YAML 1.1 reads the word `off` as a boolean.
                 ("proxy", Value::Bool(on), _) => (if *on { "on" } else { "off" }).to_owned(),
@@ -100,6 +99,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(Given, Vec<String>), ConfigError> {
             given.set(flag, value);
         }
     }
+    misplaced::check_file(&text, &values, &given)?;
     let mut unknown = Vec::new();
     find_unknown(&values, "", &known, &mut unknown);
     Ok((given, unknown))
@@ -135,18 +135,31 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ConfigError> {
     text.ok_or_else(|| invalid("the configuration file is no text in UTF-8 or UTF-16"))
 }
 
-/// Parses the first YAML document.
-fn parse(text: &str) -> Result<Value, ConfigError> {
+/// Parses at most `most` YAML documents. An error is the last item.
+fn documents(
+    text: &str,
+    duplicate_keys: DuplicateKeyPolicy,
+    most: usize,
+) -> Vec<Result<Value, serde_saphyr::Error>> {
     let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        duplicate_keys: duplicate_keys,
         legacy_octal_numbers: true,
         with_snippet: false,
     };
-    let mut text = text.as_bytes();
-    let mut documents = serde_saphyr::read_with_options(&mut text, options);
-    let first = documents.next().transpose();
-    let first = first.map_err(|error| invalid(&format!("error converting YAML: {error}")))?;
-    Ok(first.unwrap_or(Value::Null))
+    let (mut text, mut documents) = (text.as_bytes(), Vec::new());
+    for document in serde_saphyr::read_with_options(&mut text, options).take(most) {
+        let is_last = Result::is_err(&document);
+        documents.push(document);
+        if is_last {
+            break;
+        }
+    }
+    documents
+}
+
+/// The value of a key whose parts are separated by dots, unless it is null.
+fn value_at<'a>(values: &'a Value, key: &str) -> Option<&'a Value> {
+    key.split('.').try_fold(values, member).filter(|value| !value.is_null())
 }
 
 /// The value of a key in any case. An exact match wins.
@@ -240,6 +253,22 @@ mod tests {
         assert_eq!(quota("quota-backend-bytes:"), "0", "the default");
         assert_eq!(given("{\"name\": \"json\"}").text("name"), "json");
         assert!(!given("").has("name"));
+    }
+
+    #[test]
+    fn no_key_is_taken_for_a_misspelt_protection() {
+        for flag in flags::all().filter(stands_in_files) {
+            let value = match flag.kind {
+                Kind::Bool => "true",
+                Kind::Text => "text",
+                Kind::Urls => "'http://a:1'",
+                Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration => "7",
+            };
+            for key in keys(flag) {
+                let nest = |inner, part| format!("{{{part}: {inner}}}");
+                assert!(given(&key.rsplit('.').fold(value.to_owned(), nest)).names(flag), "{key}");
+            }
+        }
     }
 
     #[test]

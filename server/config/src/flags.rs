@@ -189,7 +189,10 @@ pub(crate) fn markdown() -> String {
          - on the command line: `--name=value` or `--name value`, also with a single dash;\n\
          - in the environment: `ETCD_NAME=value` or `KVD_NAME=value`, in capitals and with `_` in place of `-`;\n\
          - in the YAML file that `--config-file` names: `name: value`, with times in nanoseconds.\n\n\
-         With `--config-file`, kvd ignores all other flags and environment variables.\n\n\
+         As in etcd, most TLS flags have keys in the sections `client-transport-security` and `peer-transport-security`.\n\
+         `client-crl-file` and `peer-crl-file` stand outside of them.\n\
+         With `--config-file`, kvd ignores all other flags and environment variables.\n\
+         If a setting that protects the member would be ignored, kvd does not start, and names the right key.\n\n\
          This page is generated from the source code.\n\n\
          | flag | type | default | meaning |\n|---|---|---|---|\n",
     );

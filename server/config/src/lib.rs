@@ -283,7 +283,7 @@ pub fn parse(
 }
 
 /// Reads the configuration file. As in etcd, flags and environment variables are then neither used nor checked, because
-/// a container image may set invalid ones.
+/// a container image may set invalid ones. Only those that protect the member must not get lost.
 fn from_file(
     path: &str,
     given: &args::Given,
@@ -297,10 +297,16 @@ fn from_file(
     let message = "flags and environment variables have no effect with a configuration file";
     let warning = Warning { message, subject: path.to_owned() };
     let has_more = all.any(|name| name != "config-file");
-    let (given, unknown) = file::read(&bytes)?;
+    let (of_file, unknown) = file::read(&bytes)?;
+    let flags = given.iter().map(|(name, value)| (format!("--{name}"), flags::find(name), value));
+    let variables =
+        environment.iter().map(|(name, value)| (name.clone(), env::flag_of(name), value.as_str()));
+    for (source, flag, value) in flags.chain(variables) {
+        flag.map_or(Ok(()), |flag| file::check_beside(&source, flag, value, &of_file))?;
+    }
     let unknown =
         Warning::of_all("unknown keys of the configuration file have no effect", &unknown);
-    Ok((given, has_more.then_some(warning).into_iter().chain(unknown).collect()))
+    Ok((of_file, has_more.then_some(warning).into_iter().chain(unknown).collect()))
 }
 
 /// The four lines of `--version`. Tools parse the first.

@@ -153,6 +153,12 @@ pub(crate) const SERVED: &[Flag] = &[
         "List of revoked certificates, which clients may not use.",
     ),
     served(
+        "client-cert-allowed-cn",
+        Kind::Text,
+        "",
+        "Common names, separated by commas: a client's certificate must have one of them.",
+    ),
+    served(
         "client-cert-allowed-hostname",
         Kind::Text,
         "",

@@ -4,6 +4,7 @@ use super::*;
 
 mod encrypted;
 mod grown;
+mod misplaced;
 
 fn args(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()

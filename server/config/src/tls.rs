@@ -43,7 +43,7 @@ struct Names {
     demands_certificate: &'static str,
     authorities: &'static str,
     revoked: &'static str,
-    common_names: Option<&'static str>,
+    common_names: &'static str,
     host_names: &'static str,
     automatic: &'static str,
     /// Folder of a certificate that the member makes for itself, as in etcd.
@@ -58,7 +58,7 @@ const CLIENTS: Names = Names {
     demands_certificate: "client-cert-auth",
     authorities: "trusted-ca-file",
     revoked: "client-crl-file",
-    common_names: None,
+    common_names: "client-cert-allowed-cn",
     host_names: "client-cert-allowed-hostname",
     automatic: "auto-tls",
     folder: "fixtures/client",
@@ -72,7 +72,7 @@ const PEERS: Names = Names {
     demands_certificate: "peer-client-cert-auth",
     authorities: "peer-trusted-ca-file",
     revoked: "peer-crl-file",
-    common_names: Some("peer-cert-allowed-cn"),
+    common_names: "peer-cert-allowed-cn",
     host_names: "peer-cert-allowed-hostname",
     automatic: "peer-auto-tls",
     folder: "fixtures/peer",
@@ -171,8 +171,8 @@ fn of_ports<'a>(
     let clients = clients(given, names)?;
     if clients.is_none() {
         let message = "these flags have no effect, because clients need no certificate";
-        let limits = [Some(names.revoked), names.common_names, Some(names.host_names)];
-        let given = limits.into_iter().flatten().filter(|flag| !given.text(flag).is_empty());
+        let limits = [names.revoked, names.common_names, names.host_names];
+        let given = limits.into_iter().filter(|flag| !given.text(flag).is_empty());
         let given: Vec<String> = given.map(|flag| format!("--{flag}")).collect();
         warnings.extend(Warning::of_all(message, &given));
     }
@@ -216,7 +216,7 @@ fn clients(given: &Given, names: &Names) -> Result<Option<Clients>, ConfigError>
 }
 
 fn allowed(given: &Given, names: &Names) -> Result<Allowed, ConfigError> {
-    let common = names.common_names.map(|flag| list(given, flag)).unwrap_or_default();
+    let common = list(given, names.common_names);
     let hosts = list(given, names.host_names);
     match (common.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(Allowed::All),
