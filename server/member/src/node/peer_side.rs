@@ -138,6 +138,19 @@ impl PeerSide {
         }
     }
 
+    /// The refusal for a caller that says it is a member which was removed.
+    pub fn removal(&self, metadata: &MetadataMap) -> Option<Status> {
+        let caller = self.greet(metadata).ok()?.member_id;
+        self.removed(caller).then(|| line::removed(caller))
+    }
+
+    /// The peer URLs of the members in the state, and of those in the log, which may not be applied before they voted.
+    pub fn peer_urls(&self) -> Vec<(MemberId, Vec<String>)> {
+        let view = self.state.get().map(|state| state.published().view());
+        let applied = view.iter().flat_map(|view| view.membership().1.nodes.clone());
+        applied.chain(self.running.get().into_iter().flat_map(|it| it.raft.peer_urls())).collect()
+    }
+
     /// Checks the caller's identity, except for its data directory: a greeting peer asks for exactly that.
     pub fn greet(&self, metadata: &MetadataMap) -> Result<PeerCaller, Status> {
         identity::check(metadata, &self.parts.own, |_| None)
@@ -398,7 +411,8 @@ impl PeerSide {
         view.members().present.get(&member)?.incarnation
     }
 
-    fn removed(&self, member: MemberId) -> bool {
+    /// Whether this member knows that another one was removed.
+    pub fn removed(&self, member: MemberId) -> bool {
         let view = self.state.get().map(|state| state.published().view());
         let applied = view.as_ref().map_or(Index(0), |view| view.at().index);
         let alone = self.alone.get().filter(|alone| applied < alone.since);

@@ -75,6 +75,14 @@ impl Raft {
         seen
     }
 
+    /// The peer URLs in the newest membership of the log, committed or not.
+    pub(crate) fn peer_urls(&self) -> BTreeMap<MemberId, Vec<String>> {
+        let metrics = self.inner.metrics();
+        let metrics = metrics.borrow_watched();
+        let nodes = metrics.membership_config.membership().nodes();
+        nodes.map(|(id, node)| (MemberId(*id), node.peer_urls.clone())).collect()
+    }
+
     /// The newest entry that a member acknowledged to this leader.
     pub(crate) fn acknowledged_by(&self, member: MemberId) -> Option<LogId> {
         let metrics = self.inner.metrics();
