@@ -8,15 +8,17 @@ use kvd_config::Url;
 use kvd_member::Client;
 use kvd_member::net::BoxIo;
 use kvd_telemetry::metrics::TlsMeters;
-use kvd_tls::{Accepted, Acceptor, Cause, Refusal};
+use kvd_tls::{Accepted, Acceptor, Cause, Certificate, Refusal};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::Services;
 use super::begun::{Begun, Speech};
 use super::connections_max;
 use super::farewell::farewell;
 use super::handshakes::Handshakes;
 use super::limits::{HANDSHAKE_DEADLINE, LINGER_DEADLINE};
+use super::members::Members;
 use super::origin;
 use super::refusals::Refusals;
 
@@ -44,8 +46,18 @@ pub struct Guard {
     tls: Option<Arc<Acceptor>>,
     /// Whether a client's certificate must be valid for the address that the client connects from.
     checks_origin: bool,
+    /// Decides whether a certificate is a member's, if only members may connect.
+    pub(super) members: Option<Arc<Members>>,
     handshakes: Arc<Handshakes>,
     refusals: Arc<Refusals>,
+}
+
+/// A connection that is ready for its first request.
+pub(super) struct Admitted {
+    pub(super) begun: Begun,
+    pub(super) client: Client,
+    /// If the client may only learn why it is refused: the services that tell it, in place of the port's.
+    pub(super) refusing: Option<Services>,
 }
 
 impl Guard {
@@ -58,7 +70,7 @@ impl Guard {
     ) -> Self {
         let handshakes = Arc::new(Handshakes::new(connections_max()));
         let refusals = Arc::new(Refusals::new(endpoint, meters));
-        Self { tls, checks_origin, handshakes, refusals }
+        Self { tls, checks_origin, members: None, handshakes, refusals }
     }
 
     /// The guard of the port with this URL; `None` if the URL asks for encryption and there is none.
@@ -69,13 +81,13 @@ impl Guard {
         self.tls.is_some().then(|| self.clone())
     }
 
-    /// Returns the connection, ready for its first request, and its client; `None` if it was refused or has ended.
+    /// Returns `None` if the connection was refused or has ended.
     pub(super) async fn admit(
         &self,
         io: BoxIo,
         from: Option<SocketAddr>,
         permit: OwnedSemaphorePermit,
-    ) -> Option<(Begun, Client)> {
+    ) -> Option<Admitted> {
         let address = from.map(|from| from.ip());
         let admitted = match &self.tls {
             None => Ok(self.admit_plain(io, from, permit).await.map(|begun| (begun, None))),
@@ -83,8 +95,11 @@ impl Guard {
         };
         let Refused { refusal, io } = match admitted {
             Ok(admitted) => {
-                let (begun, common_name) = admitted?;
-                return Some((begun, Client { address, common_name }));
+                let (begun, certificate) = admitted?;
+                let refusing = self.refuse_stranger(certificate.as_ref(), from).await;
+                let common_name = certificate.map(|certificate| certificate.common_name);
+                let common_name = common_name.filter(|name| !name.is_empty());
+                return Some(Admitted { begun, client: Client { address, common_name }, refusing });
             }
             Err(refused) => refused,
         };
@@ -94,6 +109,18 @@ impl Guard {
             let _told_or_not = tokio::time::timeout(LINGER_DEADLINE, told).await;
         }
         None
+    }
+
+    /// The services for a client that is no member, at a port for members.
+    async fn refuse_stranger(
+        &self,
+        certificate: Option<&Certificate>,
+        from: Option<SocketAddr>,
+    ) -> Option<Services> {
+        let members = self.members.as_ref()?;
+        let refusal = members.check(certificate?).await.err()?;
+        self.refusals.note(&refusal, from);
+        Some(members.refusing(refusal))
     }
 
     async fn admit_plain(
@@ -118,7 +145,7 @@ impl Guard {
         io: BoxIo,
         from: Option<IpAddr>,
         permit: OwnedSemaphorePermit,
-    ) -> Result<Option<(Begun, Option<String>)>, Refused> {
+    ) -> Result<Option<(Begun, Option<Certificate>)>, Refused> {
         let Some(mut turn) = self.handshakes.begin(from) else {
             let text = "too many clients have begun a handshake and not finished it";
             return Err(Refusal::new(Cause::TooMany, text).into());
@@ -143,11 +170,9 @@ impl Guard {
             }
             _ => Ok(()),
         };
-        let owner = accepted.client.map(|certificate| certificate.common_name);
-        let owner = owner.filter(|name| !name.is_empty());
         let begun = Begun::read(Box::new(accepted.io), None).await;
         match checked {
-            Ok(()) => Ok(begun.map(|begun| (begun, owner))),
+            Ok(()) => Ok(begun.map(|begun| (begun, accepted.client))),
             Err(refusal) => Err(Refused { refusal, io: begun }),
         }
     }

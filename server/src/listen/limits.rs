@@ -57,3 +57,7 @@ pub(crate) const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Addresses for which this is remembered.
 pub(crate) const REFUSALS_REMEMBERED: usize = 1024;
+
+/// Least time between two questions to the other members about a certificate that fits no known member. Meanwhile such
+/// certificates are refused at once.
+pub(crate) const MEMBERS_QUESTION_INTERVAL: Duration = Duration::from_secs(1);

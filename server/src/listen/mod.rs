@@ -12,6 +12,7 @@ mod guard;
 mod handshakes;
 mod lenient;
 pub(crate) mod limits;
+pub(crate) mod members;
 mod origin;
 mod refusals;
 mod services;
@@ -35,14 +36,17 @@ use tokio::task::JoinSet;
 pub use self::age::Age;
 use self::begun::{Begun, HTTP2_PREFACE, Speech};
 use self::gathered::gathering;
+use self::guard::Admitted;
 pub use self::guard::{Endpoint, Guard};
 use self::lenient::Lenient;
+use self::members::Members;
 use self::services::Introducing;
 pub use self::services::{Answer, Services};
 pub(crate) use self::threads::{ConnectionThreads, tick};
 use crate::listen::limits::{
     ACCEPT_BACKOFF, CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, DESCRIPTOR_RESERVE, DRAIN_DEADLINE,
-    HEAD_BYTES_MAX, HEADERS_MAX, LAST_REQUEST_DEADLINE, METADATA_BYTES_MAX, STREAMS_RESET_MAX,
+    HEAD_BYTES_MAX, HEADERS_MAX, LAST_REQUEST_DEADLINE, LINGER_DEADLINE, METADATA_BYTES_MAX,
+    STREAMS_RESET_MAX,
 };
 
 /// Why a URL cannot be listened on, in one line.
@@ -122,6 +126,12 @@ impl Port {
         };
         let listener = listening.map_err(|error| BindError::Address { url: url.clone(), error })?;
         Ok(Self { listener, guard, threads: ConnectionThreads::default() })
+    }
+
+    /// Serves only the certificates of these members.
+    pub(crate) fn only_for(mut self, members: &Arc<Members>) -> Self {
+        self.guard.members = Some(Arc::clone(members));
+        self
     }
 
     /// Has these threads serve the port's connections.
@@ -241,7 +251,7 @@ async fn connection(
     guard: Guard,
     services: Services,
     shutdown: Shutdown,
-    limits: ConnectionLimits,
+    mut limits: ConnectionLimits,
 ) {
     let io = match (accepted.open)() {
         Ok(io) => io,
@@ -255,8 +265,11 @@ async fn connection(
         () = too_late => return,
         admitted = guard.admit(io, accepted.from, permit) => admitted,
     };
-    let Some((begun, client)) = admitted else { return };
-    let services = Introducing { services, client: Arc::new(client) };
+    let Some(Admitted { begun, client, refusing }) = admitted else { return };
+    if refusing.is_some() {
+        limits.age = Age { max: Some(LINGER_DEADLINE), grace: Some(LINGER_DEADLINE) };
+    }
+    let services = Introducing { services: refusing.unwrap_or(services), client: Arc::new(client) };
     let ended = match begun.speech() {
         Speech::Http2 => http2(begun, services, &shutdown, &limits).await,
         // The answer to anything else is that the request is malformed.

@@ -12,6 +12,9 @@ use kvd_tls::{Certificate, Source, now};
 /// How many days they are valid.
 const DAYS: i32 = 365;
 
+/// The common name of the members, which distinguishes them from the client at the peer port.
+const MEMBER: &str = "member";
+
 /// Where they are, below the folder of the cluster.
 pub(crate) fn folder(cluster: &Path) -> PathBuf {
     cluster.join("certificates")
@@ -32,7 +35,7 @@ pub(crate) fn make(cluster: &Path) -> anyhow::Result<()> {
     let names = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
     let client = Order { for_client: true, days: 0..DAYS, ..Order::default() };
     let member =
-        Order { common_name: "member".to_owned(), names, for_server: true, ..client.clone() };
+        Order { common_name: MEMBER.to_owned(), names, for_server: true, ..client.clone() };
     let client = Order { common_name: "root".to_owned(), ..client };
     DirBuilder::new().mode(0o700).create(&folder)?;
     fs::write(folder.join("ca.crt"), &authority.own().certificate)?;
@@ -55,7 +58,7 @@ pub(crate) fn flags(cluster: &Path) -> Vec<String> {
             format!("--{kind}trusted-ca-file={}", file("ca.crt")),
         ]
     });
-    flags.collect()
+    flags.chain([format!("--peer-cert-allowed-cn={MEMBER}")]).collect()
 }
 
 /// How a client connects.
@@ -69,7 +72,8 @@ pub(crate) fn client(cluster: &Path) -> Tls {
 pub(crate) fn variables(cluster: &Path) -> String {
     let folder = folder(cluster);
     let export = |name: &str, file: &str| {
-        format!("export ETCDCTL_{name}='{}'\n", folder.join(file).display())
+        let path = folder.join(file).display().to_string().replace('\'', r"'\''");
+        format!("export ETCDCTL_{name}='{path}'\n")
     };
     export("CACERT", "ca.crt") + &export("CERT", "client.crt") + &export("KEY", "client.key")
 }

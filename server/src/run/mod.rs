@@ -5,6 +5,7 @@
 mod adopt;
 pub(crate) mod encryption;
 mod identity;
+mod peer_port;
 mod ports;
 pub mod process;
 mod systemd;
@@ -221,12 +222,21 @@ async fn member(
     started: oneshot::Sender<anyhow::Result<Arc<Node>>>,
 ) -> anyhow::Result<()> {
     let starting = async {
-        let (tls, checks_origin) = (encryption.peers, config.peer_tls.checks_origin);
-        let guard = Guard::new(Endpoint::Peer, tls, checks_origin, shared.meters.tls.clone());
+        let (tls, meters) = (encryption.peers.clone(), shared.meters.tls.clone());
+        let guard = Guard::new(Endpoint::Peer, tls, config.peer_tls.checks_origin, meters.clone());
         let peers = ports::bind_all(&config, &config.listen_peer_urls, &[], &guard).await?;
-        let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector);
-        let (member, world, state) = open_world(&config, dialer, shared).await?;
-        anyhow::Ok((peers, bootstrap::open(member, world)?, state))
+        let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
+        let (member, world, state) = open_world(&config, dialer.clone(), shared).await?;
+        // The other members call before the state is served.
+        let mut known = vec![(member.member_id, member.peer_urls.clone())];
+        known.extend(member.founders.clone().into_iter().chain(state.membership().1.nodes.clone()));
+        let cluster = member.cluster_id;
+        let starting = bootstrap::open(member, world)?;
+        let side = Arc::clone(&starting.peer_side);
+        let members = peer_port::members(&config, encryption, side, dialer, cluster, meters);
+        members.learn(known);
+        let peers: Vec<_> = peers.into_iter().map(|port| port.only_for(&members)).collect();
+        anyhow::Ok((peers, starting, state))
     };
     let (peers, starting, state) = match starting.await {
         Ok(ready) => ready,

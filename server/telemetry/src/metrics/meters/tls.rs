@@ -14,6 +14,7 @@ pub struct TlsMeters {
     expires: Family<[(&'static str, String); 1], Gauge>,
     reloads: Family<[(&'static str, &'static str); 1], Counter>,
     reloaded_at: Gauge,
+    peer_check: Family<[(&'static str, &'static str); 1], Gauge>,
 }
 
 impl TlsMeters {
@@ -25,6 +26,14 @@ impl TlsMeters {
     /// Notes in how many seconds the first certificate of a file expires.
     pub fn expires(&self, file: String, seconds: i64) {
         self.expires.get_or_create(&[("file", file)]).set(seconds);
+    }
+
+    /// Notes what distinguishes members from clients at the peer port.
+    pub fn checks_peers_by(&self, check: &'static str) {
+        if self.peer_check.get(&[("by", check)]).is_none() {
+            self.peer_check.clear();
+            self.peer_check.get_or_create(&[("by", check)]).set(1);
+        }
     }
 
     /// Notes that changed files were read again, and whether they could be used.
@@ -48,6 +57,11 @@ impl TlsMeters {
             "kvd_tls_certificate_expires_seconds",
             "Seconds until the first certificate of a file expires; negative afterwards",
             self.expires.clone(),
+        );
+        registry.register(
+            "kvd_tls_peer_check",
+            "1 for what distinguishes members from clients at the peer port: authority, name, address or nothing",
+            self.peer_check.clone(),
         );
         registry.register(
             "kvd_tls_reloads",
