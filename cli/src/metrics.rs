@@ -80,6 +80,12 @@ pub(crate) fn least(text: &str, name: &str) -> Option<f64> {
     text.lines().filter_map(value).reduce(f64::min)
 }
 
+/// The value of a metric's only label.
+pub(crate) fn label(text: &str, name: &str) -> Option<String> {
+    let labelled = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('{'))?;
+    labelled.split('"').nth(1).map(str::to_owned)
+}
+
 /// The mean of a histogram for each value of its only label.
 pub(crate) fn means(text: &str, name: &str) -> Vec<(String, f64)> {
     let mean = |line: &str| {

@@ -1,6 +1,6 @@
 //! Figures from a member's metrics, and its work between two readings of them; pure.
 
-use crate::metrics::{buckets, least, means, value};
+use crate::metrics::{buckets, label, least, means, value};
 
 /// The part of the syncs that are not slower than the shown time.
 const SHARE: f64 = 0.99;
@@ -20,6 +20,8 @@ pub(crate) struct Figures {
     pub(crate) started: Option<f64>,
     /// Time until the first of the member's certificates expires. Only kvd says it.
     pub(crate) certificate_seconds: Option<f64>,
+    /// What distinguishes members from clients at the peer port. Only kvd says it.
+    pub(crate) peer_check: Option<String>,
     /// Whether the member says that too little space is left on its disk. Only kvd does.
     pub(crate) disk_is_nearly_full: bool,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
@@ -45,6 +47,7 @@ impl Figures {
             quota_bytes: value(text, "etcd_server_quota_backend_bytes"),
             started: value(text, "process_start_time_seconds"),
             certificate_seconds: least(text, "kvd_tls_certificate_expires_seconds"),
+            peer_check: label(text, "kvd_tls_peer_check"),
             round_trips: means(text, "etcd_network_peer_round_trip_time_seconds"),
             disk_is_nearly_full: value(text, "kvd_disk_nearly_full").is_some_and(|it| it > 0.0),
         }

@@ -59,6 +59,8 @@ pub(crate) struct State {
     pub(crate) sync_seconds: Option<f64>,
     /// Time until the first of the member's certificates expires.
     pub(crate) certificate_seconds: Option<f64>,
+    /// What distinguishes members from clients at the peer port. Only kvd says it.
+    pub(crate) peer_check: Option<String>,
     pub(crate) disk_is_nearly_full: bool,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
     pub(crate) round_trips: Vec<(String, f64)>,
@@ -175,6 +177,7 @@ impl State {
             started: figures.as_ref().and_then(|it| it.started),
             sync_seconds: figures.as_ref().and_then(Figures::sync_p99_seconds),
             certificate_seconds: figures.as_ref().and_then(|it| it.certificate_seconds),
+            peer_check: figures.as_ref().and_then(|it| it.peer_check.clone()),
             disk_is_nearly_full: figures.as_ref().is_some_and(|it| it.disk_is_nearly_full),
             round_trips: figures.as_ref().map(|it| it.round_trips.clone()).unwrap_or_default(),
             errors: complaints(status),
