@@ -18,6 +18,7 @@ mod mistakes;
 mod one_history;
 mod opening;
 mod operator;
+mod peer_port;
 mod quota;
 mod reads;
 mod reclaim;

@@ -3,6 +3,7 @@
 mod entrance;
 mod foreign;
 mod mode;
+mod text;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -34,7 +35,7 @@ Description of the cluster, in YAML:
   peer-port: 2380
   metrics-port: 2381
   certificates: /etc/kubernetes/pki/etcd  # encrypts all connections; kvctl tls makes the files
-  revocation-list: true           # false for files that kubeadm made, which have no revoked.crl
+  revocation-list: true           # false for files of kubeadm or another tool: they have no revoked.crl, and other names
   flags: [--quota-backend-bytes=8589934592]
 
   balancers:                      # hosts that spread clients over the members
@@ -63,6 +64,10 @@ cluster.yaml and inventory.yaml.";
 pub(super) const AUTHORITY: &str = "ca";
 pub(super) const API_SERVERS: &str = "apiserver";
 const OWN_FOLDERS: [&str; 2] = [AUTHORITY, API_SERVERS];
+
+/// A name that only the peer certificates of `kvctl tls` have. Members admit it, so they need no restart when another
+/// one joins. No name server knows the domain.
+pub(super) const PEER_NAME: &str = "peer.kvd.invalid";
 
 /// A cluster's description; [`HELP`] explains the fields.
 #[derive(Debug, Deserialize)]
@@ -213,6 +218,7 @@ impl Description {
         if names.len() < read.members.len() || addresses.len() < read.members.len() {
             return Err("members: two have the same name or address".to_owned());
         }
+        read.check_text()?;
         read.check_entrance()?;
         Ok(read)
     }
@@ -327,6 +333,7 @@ impl Description {
                     flags.push(format!("--{revoked}={folder}/revoked.crl"));
                 }
             }
+            flags.extend(self.allowed_peers());
         }
         if !self.clients.is_empty() {
             let balancers = self.balancers.iter().flat_map(|balancers| &balancers.hosts);
@@ -337,6 +344,18 @@ impl Description {
         flags.extend(self.mode_flags());
         flags.extend_from_slice(&self.flags);
         flags
+    }
+
+    /// The flag that keeps clients' certificates from the peer port. Certificates that lack [`PEER_NAME`] pass by their
+    /// member's name. The names in the files of other tools are unknown, so members then check addresses themselves.
+    fn allowed_peers(&self) -> Option<String> {
+        let is_own =
+            |flag: &String| flag.contains("peer-cert-") || flag.contains("peer-client-cert-file");
+        let is_given = self.flags.iter().any(is_own);
+        let names = self.members.iter().map(|member| member.name.as_str());
+        let names: Vec<&str> = std::iter::once(PEER_NAME).chain(names).collect();
+        (self.revocation_list && !is_given)
+            .then(|| format!("--peer-cert-allowed-hostname={}", names.join(",")))
     }
 
     /// Checks that the members would start with their flags. The error names the file.
@@ -402,6 +421,19 @@ mod tests {
         cluster.verify(Topology::Stacked).unwrap();
         let ca = "members: [{name: ca, address: 10.0.0.1}]\ncertificates: /pki";
         assert!(Description::parse(ca).unwrap_err().contains("folder"));
+    }
+
+    #[test]
+    fn members_are_named_unless_their_certificates_may_have_other_names() {
+        let allowed = |more: &str| {
+            let cluster = Description::parse(&format!("{TWO}certificates: /pki\n{more}")).unwrap();
+            cluster.verify(Topology::Stacked).unwrap();
+            let flags = cluster.flags(&cluster.members[0], Topology::Stacked);
+            flags.into_iter().filter(|flag| flag.contains("allowed")).collect::<Vec<_>>()
+        };
+        assert_eq!(allowed(""), ["--peer-cert-allowed-hostname=peer.kvd.invalid,a,b"]);
+        assert_eq!(allowed("flags: [--peer-cert-allowed-cn=a]"), ["--peer-cert-allowed-cn=a"]);
+        assert_eq!(allowed("revocation-list: false"), [""; 0]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod answers;
 mod completion;
 mod diagnosis;
 mod examples;
+mod generated;
 mod golden;
 mod guarded;
 mod held;

@@ -62,8 +62,8 @@ impl Description {
                 "in the mode path, members do not see the certificates of clients, so their flags cannot check these"
             }
             Mode::Path if balancers.program != Program::Haproxy => "the mode path needs haproxy",
-            Mode::Path if folder.contains(['\'', '\n']) => {
-                "haproxy cannot read a folder of certificates with a quote or a line break in its name"
+            Mode::Path if folder.contains('\'') => {
+                "haproxy cannot read a folder of certificates with a quote in its name"
             }
             Mode::Subdomain if self.uses_ipvs() => "ipvs reads no names, so it takes no domain",
             Mode::Subdomain if self.domain().is_none() => "the mode subdomain needs a domain",

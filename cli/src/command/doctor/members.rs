@@ -48,6 +48,7 @@ fn findings(view: &View) -> Vec<Finding> {
     }
     findings.extend(view.rows.iter().filter_map(silent));
     findings.extend(alarms(view));
+    findings.extend(peer_ports(view));
     // Without a leader, what members say about the rest is out of date.
     if view.leader.is_some() {
         findings.extend(number(view));
@@ -98,6 +99,30 @@ fn alarms(view: &View) -> impl Iterator<Item = Finding> {
         };
         problem(format!("alarm {} on {member}", terminal::key(alarm.name.as_bytes())), remedy)
     })
+}
+
+/// Members whose client port is encrypted, but whose peer port may admit a client.
+fn peer_ports(view: &View) -> impl Iterator<Item = Finding> {
+    let checking = |by: &str| {
+        let check =
+            |row: &&Row| row.state.as_ref().is_ok_and(|it| it.peer_check.as_deref() == Some(by));
+        let encrypted = view.rows.iter().filter(|row| row.endpoint.contains("s://"));
+        let names: Vec<String> = encrypted.filter(check).map(name).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    };
+    let open = checking("nothing").map(|names| {
+        problem(
+            format!("the peer port of {names} cannot tell clients from members, so a client that reaches it can read and change all data"),
+            "use only https peer URLs, and --peer-trusted-ca-file with a CA that signs no client's certificate; with one CA, add --peer-cert-allowed-cn",
+        )
+    });
+    let shared = checking("address").map(|names| {
+        advice(
+            format!("the peer port of {names} may share its CA with clients: a client's certificate for a member's host can pass as that member"),
+            "name the members with --peer-cert-allowed-cn, or give them a CA of their own; for files of `kvctl tls`, run `kvctl generate` again and restart each member",
+        )
+    });
+    open.into_iter().chain(shared)
 }
 
 /// Whether the number of voters suits the failures that it should survive.
@@ -259,6 +284,7 @@ mod tests {
             started: None,
             sync_seconds: Some(0.001),
             certificate_seconds: None,
+            peer_check: None,
             disk_is_nearly_full: false,
             round_trips: Vec::new(),
             errors: Vec::new(),
@@ -315,6 +341,19 @@ mod tests {
         view.rows[1].host = "10.0.0.1".to_owned();
         let expected = ["m1, m2 run on one host, 10.0.0.1: if it fails, all stops"];
         assert_eq!(found(&view), expected);
+    }
+
+    #[test]
+    fn a_peer_port_that_may_admit_clients_is_reported() {
+        let mut view = healthy();
+        for (row, by) in view.rows.iter_mut().zip(["address", "nothing", "name"]) {
+            row.state = Ok(State { peer_check: Some(by.to_owned()), ..state() });
+        }
+        assert_eq!(found(&view), [""; 0], "clients need no certificate either");
+        view.rows.iter_mut().for_each(|row| row.endpoint = row.endpoint.replace("http", "https"));
+        let [open, shared] = findings(&view).try_into().unwrap();
+        assert!(open.is_problem && open.what.starts_with("the peer port of m2 cannot"));
+        assert!(!shared.is_problem && shared.what.starts_with("the peer port of m1 may"));
     }
 
     #[test]

@@ -56,9 +56,10 @@ impl Parts {
             ),
             bind: format!(" ssl crt '{folder}/server.crt' alpn h2,http/1.1 {verified}{list}"),
             server: format!(" ssl crt '{folder}/gateway-client.crt' alpn h2 ws h1 {verified}"),
+            // The user is the last common name, as on the members.
             rules: format!(
                 "  http-request set-header {SCHEME} https\n  \
-                   http-request set-header {CLIENT_NAME} %[ssl_c_s_dn(cn),base64]\n"
+                   http-request set-header {CLIENT_NAME} %[ssl_c_s_dn(cn,-1),base64]\n"
             ),
             named_rules: format!("  http-request replace-path {MEMBER_PATH}[^/]+(/.*) \\1\n"),
         }

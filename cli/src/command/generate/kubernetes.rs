@@ -11,10 +11,22 @@ pub(super) fn yaml(value: &Value) -> String {
     serde_saphyr::to_string(value).expect("JSON can always be written as YAML")
 }
 
+/// Escapes a word of a pod's command, where `$(NAME)` is a variable and `$$` is one `$`.
+fn literal(word: &str) -> String {
+    let mut escaped = String::new();
+    for character in word.chars() {
+        if matches!(character, '(' | '$') && escaped.ends_with('$') {
+            escaped.push('$');
+        }
+        escaped.push(character);
+    }
+    escaped
+}
+
 /// The static pod, for `/etc/kubernetes/manifests` on the member's host.
 pub(super) fn pod(cluster: &Description, data_dir: &str, flags: &[String]) -> String {
-    let command: Vec<&str> =
-        std::iter::once("kvd").chain(flags.iter().map(String::as_str)).collect();
+    let words = std::iter::once("kvd").chain(flags.iter().map(String::as_str));
+    let command: Vec<String> = words.map(literal).collect();
     let probe = |path: &str, failures: u32| {
         json!({
             "httpGet": {"host": "127.0.0.1", "path": path, "port": cluster.metrics_port, "scheme": "HTTP"},
@@ -93,8 +105,18 @@ impl Kubeadm {
 
     /// Flags in the form of this version.
     fn arguments(self, flags: &[String]) -> Value {
-        let flags = flags.iter().map(|flag| flag.trim_start_matches('-'));
-        let flags = flags.map(|flag| flag.split_once('=').unwrap_or((flag, "true")));
+        // A value may be a word of its own, and a negative number.
+        let is_value = |word: &&String| {
+            word.strip_prefix('-')
+                .is_none_or(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
+        };
+        let mut words = flags.iter().peekable();
+        let flags = std::iter::from_fn(|| {
+            let flag = words.next()?.trim_start_matches('-');
+            let apart = || (flag, words.next_if(is_value).map_or("true", String::as_str));
+            let (name, value) = flag.split_once('=').unwrap_or_else(apart);
+            Some((name, literal(value)))
+        });
         match self {
             Self::V1beta3 => flags.map(|(name, value)| (name.to_owned(), json!(value))).collect(),
             Self::V1beta4 => {

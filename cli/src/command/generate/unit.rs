@@ -3,14 +3,13 @@
 use kvd_config::Topology;
 
 pub(super) fn unit(program: &str, topology: Topology, data_dir: &str, flags: &[String]) -> String {
-    let flags: Vec<String> = flags.iter().map(|flag| quoted(flag)).collect();
     // On a control plane's host, other services take precedence when CPU time is short; 100 is systemd's default
     // weight.
     let weight = match topology {
         Topology::Stacked => "CPUWeight=80\nIOWeight=80\n",
         Topology::External => "",
     };
-    let (program, data_dir) = (quoted(program), quoted(data_dir));
+    let (program, data_dir, flags) = (quoted(program), quoted(data_dir), arguments(flags));
     format!(
         "[Unit]\n\
          Description=kvd, a replicated key-value store\n\
@@ -22,7 +21,7 @@ pub(super) fn unit(program: &str, topology: Topology, data_dir: &str, flags: &[S
          [Service]\n\
          Type=notify\n\
          ExecStartPre=/bin/mkdir -p -m 0700 {data_dir}\n\
-         ExecStart={program} {}\n\
+         ExecStart={program} {flags}\n\
          Restart=always\n\
          RestartSec=1\n\
          # Starting may mean to read a large state, or to fetch it from another member.\n\
@@ -40,19 +39,23 @@ pub(super) fn unit(program: &str, topology: Topology, data_dir: &str, flags: &[S
          \n\
          [Install]\n\
          WantedBy=multi-user.target\n",
-        flags.join(" \\\n  "),
     )
 }
 
-/// Quotes a word for systemd, where `%` begins a specifier and `$` a variable.
-fn quoted(word: &str) -> String {
-    let escaped = word.replace('\\', "\\\\").replace('"', "\\\"");
-    let escaped = escaped.replace('%', "%%").replace('$', "$$");
-    if escaped.contains([' ', '\t', ';', '\'']) || escaped != word {
-        format!("\"{escaped}\"")
-    } else {
-        escaped
+/// The arguments of a command, a line each.
+pub(super) fn arguments(words: &[String]) -> String {
+    words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" \\\n  ")
+}
+
+/// Quotes a word for systemd, where `%` begins a specifier, `$` a variable, and `#` or `;` a comment. The description
+/// has no control characters.
+pub(super) fn quoted(word: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-:=@+,*[]".contains(it);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
     }
+    let escaped = word.replace('\\', "\\\\").replace('"', "\\\"");
+    format!("\"{}\"", escaped.replace('%', "%%").replace('$', "$$"))
 }
 
 #[cfg(test)]
@@ -64,5 +67,6 @@ mod tests {
         assert_eq!(quoted("--name=a"), "--name=a");
         assert_eq!(quoted("--cors=http://a b"), "\"--cors=http://a b\"");
         assert_eq!(quoted("100%"), "\"100%%\"");
+        assert_eq!(["", "#a", "$A"].map(quoted), [r#""""#, r##""#a""##, r#""$$A""#]);
     }
 }

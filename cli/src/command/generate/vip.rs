@@ -1,5 +1,6 @@
 //! Units that have kvd itself move virtual addresses.
 
+use super::unit::{arguments, quoted};
 use crate::command::description::Description;
 
 /// The files of all hosts: a unit for each address.
@@ -8,7 +9,7 @@ pub(super) fn files(cluster: &Description) -> Vec<(String, String)> {
     for host in cluster.holders() {
         for it in &cluster.virtual_addresses {
             let mut words = vec![
-                format!("{} vip", cluster.program),
+                "vip".to_owned(),
                 format!("--address={}", it.address),
                 format!("--endpoints={}", cluster.loopback()),
             ];
@@ -27,14 +28,15 @@ pub(super) fn files(cluster: &Description) -> Vec<(String, String)> {
                  StartLimitIntervalSec=0\n\
                  \n\
                  [Service]\n\
-                 ExecStart={}\n\
+                 ExecStart={} {}\n\
                  Restart=always\n\
                  RestartSec=1\n\
                  \n\
                  [Install]\n\
                  WantedBy=multi-user.target\n",
                 it.address,
-                words.join(" \\\n  ")
+                quoted(&cluster.program),
+                arguments(&words)
             );
             files.push((format!("{}/kvd-vip-{}.service", host.name, it.address), unit));
         }

@@ -11,6 +11,7 @@ use crate::command::Outcome;
 use crate::encryption::connect;
 use crate::failure::Failure;
 use crate::global::{Format, Global};
+use crate::print::terminal;
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 
@@ -95,9 +96,11 @@ impl<'a> Shown<'a> {
             ..0 => "expired".to_owned(),
             days => format!("{days} days left"),
         };
+        let [owner, names, signed_by] =
+            [self.owner, &names, self.signed_by].map(|text| terminal::key(text.as_bytes()));
         format!(
-            "{}\n  owner      {}{kind}\n  names      {names}\n  valid      from {} to {}, {left}\n  signed by  {}\n",
-            self.from, self.owner, self.not_before, self.not_after, self.signed_by,
+            "{}\n  owner      {owner}{kind}\n  names      {names}\n  valid      from {} to {}, {left}\n  signed by  {signed_by}\n",
+            self.from, self.not_before, self.not_after,
         )
     }
 }

@@ -10,7 +10,7 @@ use kvd_tls::issue::Order;
 
 use self::vault::Vault;
 use super::Outcome;
-use super::description::{API_SERVERS, Description, GATEWAY, HELP, Member, Mode};
+use super::description::{API_SERVERS, Description, GATEWAY, HELP, Member, Mode, PEER_NAME};
 use crate::failure::Failure;
 use crate::global::Global;
 
@@ -156,6 +156,7 @@ impl Issue {
         if !hosts(cluster).iter().any(|host| selected(host)) {
             return Err(Failure::error("all members in the description have certificates"));
         }
+        vault.ensure_valid()?;
         for member in members {
             let address = member.address.to_string();
             let names = [&member.name, "localhost", &address, "127.0.0.1", "::1"];
@@ -163,6 +164,7 @@ impl Issue {
             names.sort();
             names.dedup();
             let entrances = [names.clone(), self.shared_names(cluster, member)].concat();
+            names.push(PEER_NAME.to_owned());
             for (file, names) in [("server", entrances), ("peer", names)] {
                 let owner = Order { names, for_server: true, ..self.client(&member.name) };
                 vault.issue(&format!("{}/pki/etcd/{file}", member.name), &owner)?;

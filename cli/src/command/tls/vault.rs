@@ -73,6 +73,19 @@ impl Vault {
         self.keep()
     }
 
+    /// Fails if the authority has expired, because no member would accept what it signs.
+    pub(super) fn ensure_valid(&self) -> Result<(), Failure> {
+        let own = Source::Text(self.authority.own().certificate.as_bytes().into());
+        let own = Certificate::read(&own).map_err(|error| Failure::error(error.to_string()))?;
+        match own.first().filter(|own| own.not_after < now()) {
+            Some(own) => Err(Failure::error(format!(
+                "the authority expired at {}: replace it with `kvctl tls rotate --ca`",
+                date(own.not_after)
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Ends the time in which two authorities are valid.
     pub(super) fn forget_previous(&mut self) -> Result<(), Failure> {
         if self.previous.take().is_some() {
