@@ -30,6 +30,12 @@ impl TokenSigner {
         signing_key(&key.ok()?).map(Self)
     }
 
+    /// Its public key.
+    #[must_use]
+    pub fn verifier(&self) -> TokenVerifier {
+        TokenVerifier(VerifyingKey::from(&self.0))
+    }
+
     /// Signs a text; the signature has the form that tokens need.
     #[must_use]
     pub fn sign(&self, text: &[u8]) -> Vec<u8> {
