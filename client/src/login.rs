@@ -178,7 +178,7 @@ impl Login {
     }
 
     /// Whether a request was refused only because of its token, and the client can get another one.
-    fn can_cure(&self, refusal: Option<EtcdError>) -> bool {
+    pub(crate) fn can_cure(&self, refusal: Option<EtcdError>) -> bool {
         let is_about_token = matches!(
             refusal,
             Some(EtcdError::InvalidAuthToken | EtcdError::UserEmpty | EtcdError::AuthOldRevision)

@@ -24,7 +24,7 @@ use crate::balance::Endpoint;
 use crate::client::Client;
 use crate::error::{Error, stream_error};
 use crate::etcd_error::EtcdError;
-use crate::login::without_deadline;
+use crate::login::{Login, without_deadline};
 
 /// Maximum number of queued requests; beyond it, callers wait.
 const REQUESTS_MAX: usize = 16;
@@ -38,7 +38,7 @@ impl Client {
     /// restricted to a prefix.
     ///
     /// The first watch is needed because a server sends nothing on a stream without watches, not even that the stream
-    /// is open.
+    /// is open. If the server refuses that watch because of its token, the client logs in again and opens another stream.
     pub async fn watch_stream(&self, first: WatchCreateRequest) -> Result<WatchStream, Error> {
         let send = |channel, first: Request<WatchCreateRequest>| async move {
             let (requests, queue) = mpsc::channel(REQUESTS_MAX);
@@ -49,15 +49,21 @@ impl Client {
             sent.map_err(|_| Status::internal("a new queue has room"))?;
             stream.metadata_mut().insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
             let mut service = WatchClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-            let answers = service.watch(stream).await?.into_inner();
-            Ok(Response::new((requests, answers)))
+            let mut answers = service.watch(stream).await?.into_inner();
+            let first = answers.message().await?;
+            let first = first.ok_or_else(|| Status::unavailable("the stream has ended"))?;
+            match self.login().and_then(|login| token_refusal(login, &first)) {
+                Some(status) => Err(status),
+                None => Ok(Response::new((requests, answers, first))),
+            }
         };
         let opened = self.call_at(Call::reads("watch_stream"), first, send).await?;
-        let ((requests, answers), endpoint) = opened;
+        let ((requests, answers, first), endpoint) = opened;
         Ok(WatchStream {
             endpoint,
             requests,
             answers,
+            first: Some(first),
             to_release: VecDeque::new(),
             released: BTreeSet::new(),
         })
@@ -70,6 +76,8 @@ pub struct WatchStream {
     endpoint: Arc<Endpoint>,
     requests: mpsc::Sender<WatchRequest>,
     answers: Streaming<WatchResponse>,
+    /// The response that was read when the stream was opened, until it is delivered.
+    first: Option<WatchResponse>,
     /// Watches that the server cancelled because of compaction. The server keeps their ids in use until the client
     /// cancels them too, and reports no progress before.
     to_release: VecDeque<i64>,
@@ -151,7 +159,10 @@ impl WatchStream {
     pub async fn next(&mut self) -> Result<Option<WatchAnswer>, Error> {
         loop {
             self.release();
-            let message = self.answers.message().await.map_err(|status| stream_error(&status))?;
+            let message = match self.first.take() {
+                None => self.answers.message().await.map_err(|status| stream_error(&status))?,
+                first => first,
+            };
             let Some(response) = message else { return Ok(None) };
             if let Some(answer) = self.judge(response) {
                 return Ok(Some(answer));
@@ -200,6 +211,12 @@ impl WatchStream {
         let sent = self.requests.send(WatchRequest { request_union: Some(request) }).await;
         sent.map_err(|_| Error::Unavailable { last: "the watch stream has ended".to_owned() })
     }
+}
+
+/// The refusal of a watch as the error of a call, if another login may help.
+fn token_refusal(login: &Login, response: &WatchResponse) -> Option<Status> {
+    let error = WatchEnd::Refused(response.cancel_reason.clone()).etcd()?;
+    login.can_cure(Some(error)).then(|| Status::new(error.code(), error.text()))
 }
 
 fn answer(response: WatchResponse) -> WatchAnswer {

@@ -19,6 +19,7 @@ use super::stream::{WatchAnswer, WatchEnd, WatchStream};
 use crate::balance::{Failing, Id};
 use crate::client::Client;
 use crate::error::Error;
+use crate::etcd_error::EtcdError;
 
 /// Maximum number of unread updates of one watch. Beyond it, the watch is taken off the stream.
 const UPDATES_MAX: usize = 64;
@@ -121,6 +122,11 @@ impl Task {
                     self.serve(stream, first, &mut current).await;
                     self.watches.values_mut().for_each(Entry::leave_stream);
                 }
+                // Users or roles changed after each login, or the member is too busy for a login now.
+                Err(
+                    Error::Etcd(EtcdError::AuthOldRevision)
+                    | Error::Refused { code: Code::ResourceExhausted, .. },
+                ) if entry.asker.is_none() => sleep(REOPEN).await,
                 Err(Error::Etcd(error)) => self.end(first, WatchEnd::Refused(error.to_string())),
                 Err(Error::Refused { text, .. }) => self.end(first, WatchEnd::Refused(text)),
                 Err(_) => sleep(REOPEN).await,
