@@ -1,9 +1,8 @@
 //! `watch`: prints the changes of keys, and can run a command for every event.
 //!
-//! Ends when the server ends the watch. With `-i`, reads watch commands from stdin, one per line. These watches share
-//! one stream, because a progress request applies to all of them.
+//! Ends when the server ends the watch. With `-i`, reads watch commands from stdin, one per line. A progress request
+//! applies to all of these watches.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
 use std::io::{self, BufRead};
 use std::ops::ControlFlow;
@@ -13,8 +12,8 @@ use std::thread;
 use bytes::Bytes;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Args, Command, FromArgMatches};
+use kvd_client::WatchAnswer;
 use kvd_client::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use kvd_client::{Client, Error, WatchAnswer, WatchStream};
 use tokio::sync::mpsc;
 
 use super::execute::execute;
@@ -28,8 +27,10 @@ use crate::progress::note;
 use crate::switches;
 
 mod resumed;
+mod streams;
 
 use self::resumed::Resumed;
+use self::streams::{News, Streams};
 
 const ARGUMENTS: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
@@ -180,20 +181,13 @@ impl Environment {
 /// The watches that are created through stdin.
 struct Session<'a> {
     global: &'a Global,
-    client: Client,
     environment: Environment,
-    stream: Option<WatchStream>,
-    /// The commands for watches that are not created yet, oldest first.
-    asked: VecDeque<Vec<OsString>>,
-    /// The commands for existing watches, by watch id.
-    watches: BTreeMap<i64, Vec<OsString>>,
+    streams: Streams,
 }
 
 impl<'a> Session<'a> {
     fn new(global: &'a Global, environment: Environment) -> Result<Self, Failure> {
-        let client = global.client()?;
-        let (asked, watches) = (VecDeque::new(), BTreeMap::new());
-        Ok(Self { global, client, environment, stream: None, asked, watches })
+        Ok(Self { global, environment, streams: Streams::new(global.client()?) })
     }
 
     async fn run(mut self) -> Result<Outcome, Failure> {
@@ -205,8 +199,8 @@ impl<'a> Session<'a> {
                     Some(Err(reason)) => return Err(Failure::invalid_input(reason)),
                     None => return Err(Failure::invalid_input("stdin could not be read")),
                 },
-                answer = next(&mut self.stream) => {
-                    if let ControlFlow::Break(outcome) = self.tell(answer).await? {
+                news = self.streams.next() => {
+                    if let ControlFlow::Break(outcome) = self.tell(news).await? {
                         return Ok(outcome);
                     }
                 }
@@ -227,87 +221,42 @@ impl<'a> Session<'a> {
                 let separator_last = words.last().is_some_and(|word| word == b"--");
                 let revision = watch.revision().map_err(|failure| failure.into_bad_args())?;
                 match watch.wanted(&self.environment, revision, separator_last)? {
-                    Ok(wanted) => self.ask(wanted).await?,
+                    Ok(wanted) => {
+                        let asked = self.streams.ask(wanted).await;
+                        asked.map_err(|error| Failure::from(error).into_bad_connection())?;
+                    }
                     Err(reason) => note(&format!("Invalid command {shown} ({reason})")),
                 }
             }
-            // Without watches, there is no stream to ask.
-            Some(b"progress") => {
-                if let Some(stream) = &self.stream {
-                    stream.request_progress().await?;
-                }
-            }
+            Some(b"progress") => self.streams.request_progress().await?,
             Some(_) => note(&format!("Invalid command {shown} (only support watch)")),
         }
         Ok(())
     }
 
-    async fn ask(&mut self, wanted: Wanted) -> Result<(), Failure> {
-        match &self.stream {
-            Some(stream) => stream.create(wanted.request).await?,
-            None => self.stream = Some(open(&self.client, wanted.request).await?),
-        }
-        self.asked.push_back(wanted.command);
-        Ok(())
-    }
-
-    async fn tell(
-        &mut self,
-        answer: Result<Option<WatchAnswer>, Error>,
-    ) -> Result<ControlFlow<Outcome>, Failure> {
-        match answer {
-            Ok(Some(WatchAnswer::Created(response))) => {
-                let command = self.asked.pop_front().unwrap_or_default();
-                self.watches.insert(response.watch_id, command);
-            }
-            Ok(Some(WatchAnswer::Ended { reason, response })) => {
-                if response.created {
-                    self.asked.pop_front();
-                }
-                self.watches.remove(&response.watch_id);
-                return end(self.global, &reason, response);
-            }
-            Ok(Some(WatchAnswer::Events(response))) => {
-                let command = self.watches.get(&response.watch_id).cloned().unwrap_or_default();
-                return show(self.global, response, &command).await;
-            }
-            Ok(Some(WatchAnswer::Progress(response))) => {
-                // Progress of the whole stream is reported to each watch.
-                let concerned = if response.watch_id == -1 { self.watches.len() } else { 1 };
-                for _ in 0..concerned {
+    async fn tell(&mut self, news: News) -> Result<ControlFlow<Outcome>, Failure> {
+        match news {
+            News::Events(response, command) => return show(self.global, response, &command).await,
+            News::Ended(reason, response) => return end(self.global, &reason, response),
+            News::Progress(response, watches) => {
+                for _ in 0..watches {
                     let shown = show(self.global, response.clone(), &[]).await?;
                     if shown.is_break() {
                         return Ok(shown);
                     }
                 }
             }
-            Ok(None) => self.lose("the server closed the stream"),
-            Err(error) => self.lose(&error.to_string()),
+            News::Lost(reason, watches) => {
+                (0..watches).for_each(|_| note(&format!("watch was canceled ({reason})")));
+            }
+            News::Again(wanted) => {
+                if let Err(error) = self.streams.ask(wanted).await {
+                    note(&format!("watch was canceled ({error})"));
+                }
+            }
         }
         Ok(ControlFlow::Continue(()))
     }
-
-    /// The watches end with their stream; the next watch opens a new one.
-    fn lose(&mut self, reason: &str) {
-        for _ in 0..self.watches.len() + self.asked.len() {
-            note(&format!("watch was canceled ({reason})"));
-        }
-        self.watches.clear();
-        self.asked.clear();
-        self.stream = None;
-    }
-}
-
-/// The next answer; waits forever if there is no stream.
-async fn next(stream: &mut Option<WatchStream>) -> Result<Option<WatchAnswer>, Error> {
-    match stream {
-        Some(stream) => stream.next().await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn open(client: &Client, request: WatchCreateRequest) -> Result<WatchStream, Failure> {
-    client.watch_stream(request).await.map_err(|error| Failure::from(error).into_bad_connection())
 }
 
 /// Prints the events, then runs the command for each of them, one after the other.

@@ -70,6 +70,8 @@ impl Resumed {
 fn passes(error: &Error) -> bool {
     matches!(
         error,
-        Error::Unavailable { .. } | Error::Unknown { .. } | Error::Etcd(EtcdError::Stopped)
+        Error::Unavailable { .. }
+            | Error::Unknown { .. }
+            | Error::Etcd(EtcdError::Stopped | EtcdError::AuthOldRevision)
     )
 }
