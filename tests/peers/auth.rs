@@ -1,14 +1,14 @@
 //! Users, roles and permissions: etcdctl's whole session as on a real etcd, and keys that OpenSSL made.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use kvd_client::Options;
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::programs::{self, Etcd};
-use kvd_tests::auth::{ensure_guarded, guarded, kvctl};
+use kvd_tests::auth::{ensure_guarded, guarded, kvctl, run_all};
 use kvd_tests::etcdctl::compare;
 use kvd_tests::fault::caller::Caller;
 
@@ -140,61 +140,100 @@ fn etcdctls_session_over_encrypted_connections() -> anyhow::Result<()> {
     compare(Etcd::V3_5, &Program::kvd()?, true, COMMANDS)
 }
 
+/// Runs OpenSSL in a folder, once for each line.
+fn openssl(folder: &Path, lines: &[&str]) -> anyhow::Result<()> {
+    for line in lines {
+        let mut command = Command::new(programs::find("openssl")?);
+        let output = command.args(line.split(' ')).current_dir(folder).output()?;
+        ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(())
+}
+
+/// Writes `NAME.key` as this command does, and from it `NAME.pkcs8`, `NAME.pub` and `NAME.crt`.
+fn key_files(folder: &Path, name: &str, generate: &str) -> anyhow::Result<()> {
+    let lines = [
+        generate,
+        "pkey -in NAME.key -out NAME.pkcs8",
+        "pkey -in NAME.key -pubout -out NAME.pub",
+        "req -x509 -key NAME.key -subj /CN=tokens -out NAME.crt",
+    ];
+    lines.iter().try_for_each(|line| openssl(folder, &[&line.replace("NAME", name)]))
+}
+
+/// The flags for a method and its keys, whose paths are relative to the folder.
+fn jwt_flags(folder: &Path, method: &str, keys: &str) -> [String; 2] {
+    let keys = keys.replace('=', &format!("={}/", folder.display()));
+    [format!("--auth-token=jwt,sign-method={method},{keys},ttl=1h"), "--bcrypt-cost=4".to_owned()]
+}
+
 #[test]
 fn json_web_tokens_are_signed_with_the_given_key() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
-    let path = |name: &str| folder.path().join(name);
-    let openssl = |arguments: &[&str]| {
-        let output = Command::new(programs::find("openssl")?)
-            .args(arguments)
-            .current_dir(&folder)
-            .output()?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Ok(())
-    };
-    fs::write(path("secret"), "0123456789")?;
-    openssl(&["genpkey", "-algorithm", "RSA", "-out", "rsa.key"])?;
-    openssl(&["pkey", "-in", "rsa.key", "-pubout", "-out", "rsa.pub"])?;
-    openssl(&[
-        "genpkey",
-        "-algorithm",
-        "EC",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-256",
-        "-out",
-        "ec.key",
-    ])?;
-    openssl(&["pkey", "-in", "ec.key", "-pubout", "-out", "ec.pub"])?;
-    openssl(&["ecparam", "-name", "secp521r1", "-genkey", "-noout", "-out", "ec521.key"])?;
-    openssl(&["pkey", "-in", "ec521.key", "-pubout", "-out", "ec521.pub"])?;
-    openssl(&["genpkey", "-algorithm", "ed25519", "-out", "ed.key"])?;
-    openssl(&["pkey", "-in", "ed.key", "-pubout", "-out", "ed.pub"])?;
-    let keys = |name: &str| -> (PathBuf, PathBuf) {
-        (path(&format!("{name}.pub")), path(&format!("{name}.key")))
-    };
-    let pair = |(public, private): (PathBuf, PathBuf)| {
-        format!("pub-key={},priv-key={}", public.display(), private.display())
-    };
+    let folder = folder.path();
+    fs::write(folder.join("secret"), "0123456789")?;
+    key_files(folder, "rsa", "genrsa -traditional -out NAME.key 2048")?;
+    key_files(folder, "p256", "ecparam -name prime256v1 -genkey -noout -out NAME.key")?;
+    key_files(folder, "p384", "ecparam -name secp384r1 -genkey -out NAME.key")?;
+    key_files(folder, "p521", "ecparam -name secp521r1 -genkey -noout -out NAME.key")?;
+    key_files(folder, "ed", "genpkey -algorithm ed25519 -out NAME.key")?;
+    openssl(
+        folder,
+        &[
+            "rsa -in rsa.key -RSAPublicKey_out -out rsa.pkcs1",
+            "ec -in p256.key -no_public -out p256.bare",
+        ],
+    )?;
     for (method, keys) in [
-        ("HS256", format!("priv-key={}", path("secret").display())),
-        ("RS256", pair(keys("rsa"))),
-        ("PS512", pair(keys("rsa"))),
-        ("ES256", pair(keys("ec"))),
-        ("ES512", pair(keys("ec521"))),
-        ("EdDSA", pair(keys("ed"))),
+        ("HS256", "priv-key=secret"),
+        // The default of Bitnami's chart.
+        ("RS256", "priv-key=rsa.key"),
+        ("RS384", "priv-key=rsa.pkcs8,pub-key=rsa.pub"),
+        ("PS256", "priv-key=rsa.key,pub-key=rsa.crt"),
+        ("PS512", "priv-key=rsa.key,pub-key=rsa.pkcs1"),
+        ("ES256", "priv-key=p256.key,pub-key=p256.pub"),
+        ("ES256", "priv-key=p256.bare,pub-key=p256.crt"),
+        ("ES384", "priv-key=p384.key"),
+        ("ES512", "priv-key=p521.key"),
+        ("ES512", "priv-key=p521.pkcs8,pub-key=p521.crt"),
+        ("EdDSA", "priv-key=ed.key"),
+        ("EdDSA", "priv-key=ed.key,pub-key=ed.pub"),
     ] {
-        let flag = format!("--auth-token=jwt,sign-method={method},{keys},ttl=1h");
-        let cluster = Cluster::start(&Program::kvd()?, 1, &[flag])?;
-        guarded(&cluster).context(method)?;
-        ensure_guarded(&cluster.endpoints()[0]).context(method)?;
-        // A change makes all tokens old. The client notices and logs in again.
-        let options = Options::new(cluster.endpoints()).user("alice", "a");
-        let caller = Caller::with(options)?;
-        caller.get("a")?;
-        let (added, text) = kvctl(&cluster.endpoints(), "--user root:r role add another")?;
-        ensure!(added, "{text}");
-        caller.get("a").context(method)?;
-        caller.put("w", "2").context(method)?;
+        let flags = jwt_flags(folder, method, keys);
+        let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &flags).context(keys)?;
+        run_all(&cluster, &["user add root:r", "auth enable", "--user root:r put a 1"])
+            .context(keys)?;
+    }
+    let flags = jwt_flags(folder, "RS256", "priv-key=rsa.key");
+    let cluster = Cluster::start(&Program::kvd()?, 1, &flags)?;
+    guarded(&cluster)?;
+    ensure_guarded(&cluster.endpoints()[0])?;
+    // A change makes all tokens old. The client notices and logs in again.
+    let caller = Caller::with(Options::new(cluster.endpoints()).user("alice", "a"))?;
+    caller.get("a")?;
+    let (added, text) = kvctl(&cluster.endpoints(), "--user root:r role add another")?;
+    ensure!(added, "{text}");
+    caller.get("a")?;
+    caller.put("w", "2")?;
+    Ok(())
+}
+
+#[test]
+fn keys_of_json_web_tokens_must_belong_together() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let folder = folder.path();
+    for (method, generate) in [
+        ("RS256", "genrsa -out NAME.key 2048"),
+        ("ES384", "ecparam -name secp384r1 -genkey -noout -out NAME.key"),
+        ("ES512", "ecparam -name secp521r1 -genkey -noout -out NAME.key"),
+        ("EdDSA", "genpkey -algorithm ed25519 -out NAME.key"),
+    ] {
+        key_files(folder, "a", generate)?;
+        key_files(folder, "b", generate)?;
+        let flags = jwt_flags(folder, method, "priv-key=a.key,pub-key=b.pub");
+        let started = Cluster::start_in_memory(&Program::kvd()?, 1, &flags);
+        let said = format!("{:#}", started.err().context(method)?);
+        ensure!(said.contains("do not belong together"), "{method}: {said}");
     }
     Ok(())
 }
