@@ -2,10 +2,12 @@
 
 mod audit;
 mod auth;
+mod calls;
 mod excess;
 mod flags;
 mod habits;
 mod manual;
+mod tokens;
 mod traces;
 mod transcripts;
 mod web;

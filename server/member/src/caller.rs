@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kvd_core::auth::{Auth, AuthError};
 use kvd_core::command::{Actor, Trace};
 use kvd_core::ids::RequestId;
 use tokio::time::Instant;
@@ -18,8 +19,16 @@ pub enum User {
     /// A client that did not authenticate.
     #[default]
     Anonymous,
-    /// A user of the cluster.
+    /// A user of the cluster, named by a certificate.
     Named(Arc<Actor>),
+    /// A user of the cluster with a token. The token belongs to the password that the user had at a revision of users
+    /// and roles: not to a later password, nor to a later user of the same name.
+    LoggedIn {
+        /// The user.
+        actor: Arc<Actor>,
+        /// That revision.
+        password_at: u64,
+    },
 }
 
 impl User {
@@ -28,8 +37,16 @@ impl User {
         match self {
             Self::Own => None,
             Self::Anonymous => Some(&NOBODY),
-            Self::Named(actor) => Some(actor),
+            Self::Named(actor) | Self::LoggedIn { actor, .. } => Some(actor),
         }
+    }
+
+    /// Refuses a token of an earlier password. Call it with the same users and roles by which the request's rights are
+    /// judged, because a request may be served long after its token was checked.
+    pub(crate) fn check_token(&self, auth: &Auth) -> Result<(), AuthError> {
+        let Self::LoggedIn { actor, password_at } = self else { return Ok(()) };
+        let is_old = auth.user(&actor.user).is_some_and(|user| user.password_set > *password_at);
+        if auth.enabled && is_old { Err(AuthError::OldRevision) } else { Ok(()) }
     }
 }
 

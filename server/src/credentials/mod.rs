@@ -12,11 +12,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use kvd_config::{AuthConfig, TokenConfig};
-use kvd_core::auth::Auth;
+use kvd_core::auth::{Auth, AuthError};
 use kvd_core::command::Actor;
 use kvd_core::ids::Index;
+use kvd_core::outcome::Rejection;
 use kvd_core::query::AppliedIndex;
 use kvd_member::node::{Consistency, Node, RequestError};
 use kvd_member::{Caller, Client, User};
@@ -24,11 +25,26 @@ use rand::TryRng as _;
 use thiserror::Error;
 
 use self::jwt::JwtTokens;
+pub(crate) use self::passwords::Password;
 use self::passwords::{Passwords, Refused};
 use self::simple::SimpleTokens;
 
 /// Headers with a token; the first one that is there counts.
 const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
+
+/// The longest token, in bytes. A longer one is not valid.
+const TOKEN_BYTES_MAX: usize = 128 << 10;
+
+/// The longest name that a login keeps while it waits, in bytes, unless this member knows such a user.
+const UNKNOWN_NAME_BYTES_MAX: usize = 4096;
+
+/// What a call offers to name its user.
+pub(crate) enum Proof {
+    /// A token, which may expire during the call.
+    Token(HeaderValue),
+    /// The user that the certificate names, if there is one.
+    Connection(User),
+}
 
 /// Why a user is not identified.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -59,6 +75,9 @@ pub(crate) enum Unidentified {
     /// This member only checks tokens.
     #[error("this member has no private key to sign tokens with")]
     NoKey,
+    /// The cluster was just restored or upgraded.
+    #[error("the cluster has no secret to sign tokens with yet")]
+    NoSecret,
     /// This member cannot answer now.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -95,20 +114,29 @@ impl Credentials {
         })
     }
 
-    /// The user who makes a request.
-    pub(crate) async fn identify(
+    /// What a call offers to name its user.
+    pub(crate) fn proof(
         &self,
         headers: &HeaderMap,
         client: Option<&Client>,
-    ) -> Result<User, Unidentified> {
-        let Some(token) = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name)) else {
-            if !self.trusts_common_names {
-                return Ok(User::Anonymous);
-            }
-            // Even if authentication is off: this member may not know yet that it was turned on.
-            let owner = client.and_then(|client| client.common_name.as_ref());
-            let name = certificates::user(owner, headers, &self.trusted_proxies)?;
-            return Ok(name.map_or(User::Anonymous, present));
+    ) -> Result<Proof, Unidentified> {
+        if let Some(token) = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name)) {
+            return Ok(Proof::Token(token.clone()));
+        }
+        if !self.trusts_common_names {
+            return Ok(Proof::Connection(User::Anonymous));
+        }
+        // Even if authentication is off: this member may not know yet that it was turned on.
+        let owner = client.and_then(|client| client.common_name.as_ref());
+        let name = certificates::user(owner, headers, &self.trusted_proxies)?;
+        Ok(Proof::Connection(name.map_or(User::Anonymous, |name| User::Named(present(name)))))
+    }
+
+    /// The user who makes a request now.
+    pub(crate) async fn identify(&self, proof: &Proof) -> Result<User, Unidentified> {
+        let token = match proof {
+            Proof::Connection(user) => return Ok(user.clone()),
+            Proof::Token(token) => token,
         };
         let mut auth = self.node.auth();
         if !auth.enabled {
@@ -118,30 +146,57 @@ impl Credentials {
                 return Ok(User::Anonymous);
             }
         }
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(Unidentified::Token);
+        }
         let token = token.to_str().map_err(|_unreadable| Unidentified::Token)?;
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         match &self.tokens {
-            Tokens::Jwt(tokens) => {
-                let actor = tokens.open(token).ok_or(Unidentified::Token)?;
-                Ok(User::Named(Arc::new(actor)))
-            }
-            Tokens::Simple(tokens) => {
-                let claims = SimpleTokens::open(&auth, token).ok_or(Unidentified::Token)?;
-                // The user may have been added a moment ago, through another member.
-                let auth = self.node.auth_since(claims.known_at).await?;
-                if !tokens.accept(&auth, &claims) {
-                    return Err(Unidentified::Token);
-                }
-                Ok(present(claims.user))
-            }
+            Tokens::Jwt(tokens) => self.user_of_jwt(tokens, &auth, token).await,
+            Tokens::Simple(tokens) => self.user_of_simple(tokens, &auth, token).await,
         }
+    }
+
+    async fn user_of_jwt(
+        &self,
+        tokens: &JwtTokens,
+        auth: &Auth,
+        token: &str,
+    ) -> Result<User, Unidentified> {
+        let actor = tokens.open(token).ok_or(Unidentified::Token)?;
+        let revision = actor.auth_revision;
+        // A token from the future would outlive changes of its user. But this member may only be behind.
+        if revision > auth.revision && revision > self.auth_now().await?.0.revision {
+            return Err(RequestError::from(Rejection::from(AuthError::OldRevision)).into());
+        }
+        Ok(User::LoggedIn { actor: Arc::new(actor), password_at: revision })
+    }
+
+    async fn user_of_simple(
+        &self,
+        tokens: &SimpleTokens,
+        auth: &Auth,
+        token: &str,
+    ) -> Result<User, Unidentified> {
+        let mut claims = SimpleTokens::open(auth, token);
+        if claims.is_none() && SimpleTokens::issued_at(token) > Some(self.applied().await?) {
+            // The member that issued it may have a newer secret.
+            claims = SimpleTokens::open(&self.auth_now().await?.0, token);
+        }
+        let claims = claims.ok_or(Unidentified::Token)?;
+        // The user may have been added a moment ago, through another member.
+        let auth = self.node.auth_since(claims.known_at).await?;
+        if !tokens.accept(&auth, &claims) {
+            return Err(Unidentified::Token);
+        }
+        Ok(User::LoggedIn { actor: present(claims.user), password_at: claims.password_set })
     }
 
     /// Checks a password, and returns a token for the user.
     pub(crate) async fn log_in(
         &self,
         name: &str,
-        password: String,
+        password: Password,
         from: Option<IpAddr>,
     ) -> Result<String, Unidentified> {
         let hash = self.node.auth().user(name).and_then(|user| user.password.clone());
@@ -160,10 +215,22 @@ impl Credentials {
         match &self.tokens {
             Tokens::Simple(tokens) => {
                 let number = rand::rngs::SysRng.try_next_u64().unwrap_or(known_at.0);
-                Ok(tokens.issue(&auth, name, known_at, number))
+                tokens.issue(&auth, name, known_at, number).ok_or(Unidentified::NoSecret)
             }
             Tokens::Jwt(tokens) => tokens.issue(name, auth.revision).ok_or(Unidentified::NoKey),
         }
+    }
+
+    /// The name to keep while a login waits. A long one that no user has becomes the empty name, which no user has either.
+    pub(crate) fn login_name(&self, name: String) -> String {
+        let is_kept =
+            name.len() <= UNKNOWN_NAME_BYTES_MAX || self.node.auth().user(&name).is_some();
+        if is_kept { name } else { String::new() }
+    }
+
+    /// The entry up to which this member has applied the log.
+    async fn applied(&self) -> Result<Index, RequestError> {
+        Ok(self.node.read(&Caller::OWN, Consistency::Serializable, AppliedIndex).await?.0)
     }
 
     /// Users and roles with every change that was acknowledged before, through whichever member; and the entry up to
@@ -191,8 +258,8 @@ impl From<Refused> for Unidentified {
 }
 
 /// A user whose present rights count.
-fn present(user: String) -> User {
-    User::Named(Arc::new(Actor { user, auth_revision: Actor::PRESENT }))
+fn present(user: String) -> Arc<Actor> {
+    Arc::new(Actor { user, auth_revision: Actor::PRESENT })
 }
 
 /// Random bytes, for a secret of this process or of the cluster.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::queue::Queue;
 
-/// The longest password that bcrypt accepts.
+/// The bytes of a password that bcrypt reads. A longer new password is refused.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Wrong passwords for one user from one address, before the next one has to wait. Each takes a processor for about
@@ -24,7 +24,8 @@ const WRONG_MAX: usize = 5;
 /// The time after which one of them is forgotten.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(5);
 
-/// Users and addresses for which they are counted.
+/// Users and addresses for which they are counted. Beyond that, all counts begin anew: each of them has cost a hash, so
+/// filling the table takes longer than waiting for the next guess.
 const GUESSERS_MAX: usize = 10_000;
 
 /// Why a password was not accepted.
@@ -38,6 +39,16 @@ pub(super) enum Refused {
     TooLong,
 }
 
+/// The part of a login's password that counts. Older releases of etcd stored the hash of the first 72 bytes of a longer
+/// password, and later ones still let that user log in.
+pub(crate) struct Password(Box<[u8]>);
+
+impl From<String> for Password {
+    fn from(password: String) -> Self {
+        Self(password.bytes().take(PASSWORD_BYTES_MAX).collect())
+    }
+}
+
 /// Stands for secrets and for names of any length.
 type Tag = [u8; 32];
 
@@ -49,10 +60,14 @@ pub(super) struct Passwords {
     cost: u32,
     queue: OnceLock<Arc<Queue>>,
     shared: Arc<Shared>,
-    guesses: Mutex<HashMap<Guesser, Guesses>>,
-    /// Whether a password is correct that is being checked.
-    under_way: Mutex<HashMap<Tag, Arc<OnceCell<bool>>>>,
+    under_way: Mutex<HashMap<CheckKey, Arc<Check>>>,
 }
+
+/// A guess and its address. An address never waits for the turn of another one, which may be far back.
+type CheckKey = (Tag, Option<IpAddr>);
+
+/// The result of a check that several logins wait for.
+type Check = OnceCell<Result<(), Refused>>;
 
 struct Shared {
     /// Passwords are remembered only as tags made with this key.
@@ -61,6 +76,7 @@ struct Shared {
     correct: Mutex<HashMap<String, Tag>>,
     /// The hash that is checked if there is no such user, so that this takes as long.
     nobody: OnceLock<String>,
+    guesses: Mutex<HashMap<Guesser, Guesses>>,
 }
 
 /// Passwords that were wrong or are being checked, until they are forgotten one by one.
@@ -76,13 +92,24 @@ struct Guess {
     is_wrong: bool,
 }
 
+/// A password that is to be checked.
+struct Attempt {
+    user: String,
+    /// `None` if there is no such user.
+    hash: Option<String>,
+    password: Password,
+    guesser: Guesser,
+    /// Stands for the user, the hash and the password together.
+    guess: Tag,
+}
+
 impl Passwords {
     /// `secret` is a random number that nobody else knows.
     pub(super) fn new(cost: u32, secret: [u8; 32]) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &secret);
-        let shared = Arc::new(Shared { key, correct: Mutex::default(), nobody: OnceLock::new() });
-        let (guesses, under_way) = (Mutex::default(), Mutex::default());
-        Self { cost, queue: OnceLock::new(), shared, guesses, under_way }
+        let (correct, guesses) = (Mutex::default(), Mutex::default());
+        let shared = Arc::new(Shared { key, correct, nobody: OnceLock::new(), guesses });
+        Self { cost, queue: OnceLock::new(), shared, under_way: Mutex::default() }
     }
 
     /// The hash of a new password.
@@ -100,14 +127,14 @@ impl Passwords {
         &self,
         user: &str,
         hash: Option<&str>,
-        password: &str,
+        password: &Password,
         from: Option<IpAddr>,
     ) -> Result<(), Refused> {
         if hash.is_some_and(|hash| self.shared.knows(user, hash, password)) {
             return Ok(());
         }
-        let guesser = (self.shared.tag(&[user]), from);
-        if lock(&self.guesses).get_mut(&guesser).is_some_and(Guesses::are_used_up) {
+        let guesser = (self.shared.tag(&[user.as_bytes()]), from);
+        if lock(&self.shared.guesses).get_mut(&guesser).is_some_and(Guesses::are_used_up) {
             return Err(Refused::TooMany);
         }
         Ok(())
@@ -118,52 +145,28 @@ impl Passwords {
         &self,
         user: &str,
         hash: Option<&str>,
-        password: String,
+        password: Password,
         from: Option<IpAddr>,
     ) -> Result<(), Refused> {
-        if hash.is_some_and(|hash| self.shared.knows(user, hash, &password)) {
-            return Ok(());
+        let guess =
+            self.shared.tag(&[user.as_bytes(), hash.unwrap_or_default().as_bytes(), &password.0]);
+        let guesser = (self.shared.tag(&[user.as_bytes()]), from);
+        let (user, hash) = (user.to_owned(), hash.map(str::to_owned));
+        let attempt = Attempt { user, hash, password, guesser, guess };
+        if let Some(known) = self.shared.remembered(&attempt) {
+            return known;
         }
-        let guess = self.shared.tag(&[user, hash.unwrap_or_default(), &password]);
-        let guesser = (self.shared.tag(&[user]), from);
-        // A program that goes on with an old password uses up no guesses of others at its address.
-        if lock(&self.guesses).get(&guesser).is_some_and(|guesses| guesses.know_as_wrong(&guess)) {
-            return Err(Refused::Wrong);
-        }
-        let shared_check = Arc::clone(lock(&self.under_way).entry(guess).or_default());
-        let checked = shared_check
-            .get_or_try_init(|| self.verify(user, hash, password, guesser, guess))
-            .await;
-        let checked = checked.copied();
+        let (shared, cost) = (Arc::clone(&self.shared), self.cost);
+        let check = Arc::clone(lock(&self.under_way).entry((guess, from)).or_default());
+        let verify = async { self.run(from, move || shared.verify(attempt, cost)).await? };
+        let checked = *check.get_or_init(|| verify).await;
         let mut under_way = lock(&self.under_way);
-        under_way.remove(&guess);
+        under_way.remove(&(guess, from));
         if under_way.len() > GUESSERS_MAX {
             // Their clients have left before the end.
             under_way.retain(|_, check| Arc::strong_count(check) > 1);
         }
-        if checked? { Ok(()) } else { Err(Refused::Wrong) }
-    }
-
-    async fn verify(
-        &self,
-        user: &str,
-        hash: Option<&str>,
-        password: String,
-        guesser: Guesser,
-        guess: Tag,
-    ) -> Result<bool, Refused> {
-        self.begin(guesser, guess)?;
-        let (shared, cost) = (Arc::clone(&self.shared), self.cost);
-        let (user, hash) = (user.to_owned(), hash.map(str::to_owned));
-        let verify = move || shared.verify(user, hash, &password, cost);
-        let is_correct = self.run(guesser.1, verify).await?;
-        let mut guesses = lock(&self.guesses);
-        if is_correct {
-            guesses.remove(&guesser);
-        } else if let Some(guesses) = guesses.get_mut(&guesser) {
-            guesses.set_wrong(&guess);
-        }
-        Ok(is_correct)
+        checked
     }
 
     /// Runs the work on one of the threads, which start when they are first needed.
@@ -179,38 +182,13 @@ impl Passwords {
                 let _sent = done.send(work());
             }
         });
-        if !self.queue.get_or_init(Queue::start).push(from, work) {
-            return Err(Refused::TooMany);
-        }
-        result.await.map_err(|_stopped| Refused::TooMany)
-    }
-
-    /// Counts a guess before it is checked, or many could be made at the same time.
-    fn begin(&self, guesser: Guesser, password: Tag) -> Result<(), Refused> {
-        let mut all = lock(&self.guesses);
-        if all.len() >= GUESSERS_MAX && !all.contains_key(&guesser) {
-            all.retain(|_, guesses| !guesses.forget_old().is_empty());
-            if all.len() >= GUESSERS_MAX {
-                return Err(Refused::TooMany);
-            }
-        }
-        let new = || Guesses { tried: VecDeque::new(), since: Instant::now() };
-        let guesses = all.entry(guesser).or_insert_with(new);
-        if guesses.are_used_up() {
-            return Err(Refused::TooMany);
-        }
-        guesses.tried.push_back(Guess { password, is_wrong: false });
-        Ok(())
+        self.queue.get_or_init(Queue::start).push(from, work);
+        result.await.map_err(|_dropped| Refused::TooMany)
     }
 }
 
 impl Guesses {
     fn are_used_up(&mut self) -> bool {
-        self.forget_old().len() >= WRONG_MAX
-    }
-
-    /// Leaves those that still count.
-    fn forget_old(&mut self) -> &VecDeque<Guess> {
         while !self.tried.is_empty() && self.since.elapsed() >= FORGIVEN_AFTER {
             self.tried.pop_front();
             self.since += FORGIVEN_AFTER;
@@ -218,7 +196,7 @@ impl Guesses {
         if self.tried.is_empty() {
             self.since = Instant::now();
         }
-        &self.tried
+        self.tried.len() >= WRONG_MAX
     }
 
     fn know_as_wrong(&self, password: &Tag) -> bool {
@@ -234,32 +212,63 @@ impl Guesses {
 
 impl Shared {
     /// Whether this password was correct before, for the same hash.
-    fn knows(&self, user: &str, hash: &str, password: &str) -> bool {
-        let tag = self.tag(&[hash, password]);
+    fn knows(&self, user: &str, hash: &str, password: &Password) -> bool {
+        let tag = self.tag(&[hash.as_bytes(), &password.0]);
         lock(&self.correct).get(user).is_some_and(|known| *known == tag)
     }
 
-    fn verify(&self, user: String, hash: Option<String>, password: &str, cost: u32) -> bool {
-        let Some(hash) = hash else {
-            let nobody = self.nobody.get_or_init(|| bcrypt::hash("", cost).unwrap_or_default());
-            let _always_wrong = bcrypt::verify(password, nobody);
-            return false;
-        };
-        let is_correct = password.len() <= PASSWORD_BYTES_MAX
-            && bcrypt::verify(password, &hash).unwrap_or(false);
-        if is_correct {
-            let tag = self.tag(&[&hash, password]);
-            lock(&self.correct).insert(user, tag);
+    /// The result of an earlier check of the same password.
+    fn remembered(&self, attempt: &Attempt) -> Option<Result<(), Refused>> {
+        let Attempt { user, hash, password, guesser, guess } = attempt;
+        if hash.as_ref().is_some_and(|hash| self.knows(user, hash, password)) {
+            return Some(Ok(()));
         }
-        is_correct
+        // A program that goes on with an old password uses up no guesses of others at its address.
+        let is_wrong = lock(&self.guesses).get(guesser)?.know_as_wrong(guess);
+        is_wrong.then_some(Err(Refused::Wrong))
+    }
+
+    /// Checks a password whose turn has come. Only these count as guesses, so logins that the queue drops take no room.
+    fn verify(&self, attempt: Attempt, cost: u32) -> Result<(), Refused> {
+        if let Some(known) = self.remembered(&attempt) {
+            return known;
+        }
+        let Attempt { user, hash, password, guesser, guess } = attempt;
+        self.begin(guesser, guess)?;
+        let nobody = || self.nobody.get_or_init(|| bcrypt::hash("", cost).unwrap_or_default());
+        let fits = bcrypt::verify(&password.0, hash.as_ref().unwrap_or_else(nobody));
+        let Some(hash) = hash.filter(|_| fits.unwrap_or(false)) else {
+            if let Some(guesses) = lock(&self.guesses).get_mut(&guesser) {
+                guesses.set_wrong(&guess);
+            }
+            return Err(Refused::Wrong);
+        };
+        lock(&self.correct).insert(user, self.tag(&[hash.as_bytes(), &password.0]));
+        lock(&self.guesses).remove(&guesser);
+        Ok(())
+    }
+
+    /// Counts a guess before it is checked, or several could be made at the same time.
+    fn begin(&self, guesser: Guesser, password: Tag) -> Result<(), Refused> {
+        let mut all = lock(&self.guesses);
+        if all.len() >= GUESSERS_MAX && !all.contains_key(&guesser) {
+            all.clear();
+        }
+        let new = || Guesses { tried: VecDeque::new(), since: Instant::now() };
+        let guesses = all.entry(guesser).or_insert_with(new);
+        if guesses.are_used_up() {
+            return Err(Refused::TooMany);
+        }
+        guesses.tried.push_back(Guess { password, is_wrong: false });
+        Ok(())
     }
 
     /// Nobody without the key can make a tag or learn anything from one, so tags may be compared as they are.
-    fn tag(&self, parts: &[&str]) -> Tag {
+    fn tag(&self, parts: &[&[u8]]) -> Tag {
         let mut context = hmac::Context::with_key(&self.key);
         for part in parts {
             context.update(&part.len().to_be_bytes());
-            context.update(part.as_bytes());
+            context.update(part);
         }
         let mut tag = Tag::default();
         tag.copy_from_slice(context.sign().as_ref());
@@ -278,12 +287,40 @@ mod tests {
     /// The lowest cost, so that the test is quick.
     const COST: u32 = 4;
 
+    fn given(password: &str) -> Password {
+        password.to_owned().into()
+    }
+
+    #[tokio::test]
+    async fn the_first_72_bytes_of_a_password_count() {
+        let passwords = Passwords::new(COST, [7; 32]);
+        // The 72nd byte is the first half of a letter.
+        let long = format!("{}ü and more", "x".repeat(71));
+        let hash = bcrypt::hash(&long.as_bytes()[..PASSWORD_BYTES_MAX], COST).unwrap();
+        let check = |password: &str| passwords.check("a", Some(&hash), given(password), None);
+        assert_eq!(check(&long[..71]).await, Err(Refused::Wrong));
+        assert_eq!(check(&long).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_full_table_of_guesses_keeps_no_user_out() {
+        let passwords = Passwords::new(COST, [7; 32]);
+        let hash = passwords.hash("right".to_owned()).await.unwrap();
+        for name in 0..GUESSERS_MAX {
+            let name = passwords.shared.tag(&[&name.to_be_bytes()]);
+            passwords.shared.begin((name, None), name).unwrap();
+        }
+        let elsewhere = Some(IpAddr::from([10, 0, 0, 1]));
+        assert_eq!(passwords.check("a", Some(&hash), given("right"), elsewhere).await, Ok(()));
+        assert!(lock(&passwords.shared.guesses).len() < GUESSERS_MAX);
+    }
+
     #[tokio::test]
     async fn guessing_takes_time_and_the_right_password_does_not() {
         let passwords = Passwords::new(COST, [7; 32]);
         let hash = passwords.hash("right".to_owned()).await.unwrap();
         let hash = Some(hash.as_str());
-        let check = |password: &str| passwords.check("a", hash, password.to_owned(), None);
+        let check = |password: &str| passwords.check("a", hash, given(password), None);
         assert_eq!(check("right").await, Ok(()));
         for guess in 0..WRONG_MAX {
             for _again in 0..2 {
@@ -293,9 +330,9 @@ mod tests {
         assert_eq!(check("one more").await, Err(Refused::TooMany));
         assert_eq!(check("right").await, Ok(()), "it is remembered");
         let elsewhere = Some(IpAddr::from([10, 0, 0, 1]));
-        let guess = passwords.check("a", hash, "x".to_owned(), elsewhere).await;
+        let guess = passwords.check("a", hash, given("x"), elsewhere).await;
         assert_eq!(guess, Err(Refused::Wrong), "another address has its own count");
-        assert_eq!(passwords.check("b", None, "x".to_owned(), None).await, Err(Refused::Wrong));
+        assert_eq!(passwords.check("b", None, given("x"), None).await, Err(Refused::Wrong));
         let long = "x".repeat(PASSWORD_BYTES_MAX + 1);
         assert_eq!(passwords.hash(long).await, Err(Refused::TooLong));
     }
@@ -305,7 +342,7 @@ mod tests {
     async fn clients_with_the_same_password_wait_for_one_check() {
         let passwords = Passwords::new(COST, [7; 32]);
         let hash = passwords.hash("right".to_owned()).await.unwrap();
-        let checks = (0..1000).map(|_| passwords.check("a", Some(&hash), "right".to_owned(), None));
+        let checks = (0..1000).map(|_| passwords.check("a", Some(&hash), given("right"), None));
         let checked = futures_util::future::join_all(checks).await;
         assert!(checked.iter().all(Result::is_ok));
         assert!(lock(&passwords.under_way).is_empty());

@@ -1,7 +1,7 @@
 //! Work for the threads that hash passwords. Each address gets its turn, so that one with many wrong passwords does not
-//! keep the others waiting.
+//! keep the others waiting. One host can have a whole IPv6 prefix, so prefixes take turns first.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -17,8 +17,11 @@ const NICE: i32 = 5;
 /// Maximum number of passwords that wait for one address. Each takes about 50 ms.
 const WAITING_PER_ADDRESS_MAX: usize = 1000;
 
-/// The same for all addresses together.
+/// The same for all addresses together. Beyond it, the address with the most passwords loses its newest one.
 const WAITING_MAX: usize = 4000;
+
+/// Lengths of the IPv6 prefixes that take turns: a site, a network of that site, an address of that network.
+const PREFIX_BITS: [u32; 3] = [48, 64, 128];
 
 pub(super) type Work = Box<dyn FnOnce() + Send>;
 
@@ -29,11 +32,15 @@ pub(super) struct Queue {
     arrived: Condvar,
 }
 
+/// The work of one address, or of the addresses with one prefix.
 #[derive(Default)]
 struct Waiting {
-    /// The addresses with work, in the order of their turns.
-    turns: VecDeque<Option<IpAddr>>,
-    by_address: HashMap<Option<IpAddr>, VecDeque<Work>>,
+    prefix: u128,
+    /// The longer prefixes with work, in the order of their turns.
+    turns: VecDeque<Self>,
+    /// Only an address has work of its own.
+    work: VecDeque<Work>,
+    /// Pieces of work, including those of longer prefixes.
     count: usize,
 }
 
@@ -57,21 +64,15 @@ impl Queue {
         queue
     }
 
-    /// Adds work; returns whether there was room.
-    pub(super) fn push(&self, from: Option<IpAddr>, work: Work) -> bool {
+    /// Adds work. If there is no room, this work or that of a busier address is dropped.
+    pub(super) fn push(&self, from: Option<IpAddr>, work: Work) {
         let mut waiting = self.lock();
-        let own = waiting.by_address.get(&from).map_or(0, VecDeque::len);
-        if own >= WAITING_PER_ADDRESS_MAX || waiting.count >= WAITING_MAX {
-            return false;
+        waiting.add(&prefixes(from), work);
+        if waiting.count > WAITING_MAX {
+            waiting.drop_from_busiest();
         }
-        if own == 0 {
-            waiting.turns.push_back(from);
-        }
-        waiting.by_address.entry(from).or_default().push_back(work);
-        waiting.count += 1;
         drop(waiting);
         self.arrived.notify_one();
-        true
     }
 
     /// Waits for the next piece of work.
@@ -91,17 +92,56 @@ impl Queue {
 }
 
 impl Waiting {
+    /// Returns whether the address had room.
+    fn add(&mut self, prefixes: &[u128], work: Work) -> bool {
+        let is_added = match prefixes {
+            [] if self.count >= WAITING_PER_ADDRESS_MAX => false,
+            [] => {
+                self.work.push_back(work);
+                true
+            }
+            [prefix, longer @ ..] => {
+                let known = self.turns.iter().position(|part| part.prefix == *prefix);
+                let at = known.unwrap_or(self.turns.len());
+                if known.is_none() {
+                    self.turns.push_back(Self { prefix: *prefix, ..Self::default() });
+                }
+                self.turns[at].add(longer, work)
+            }
+        };
+        self.count += usize::from(is_added);
+        is_added
+    }
+
     fn take(&mut self) -> Option<Work> {
-        let from = self.turns.pop_front()?;
-        let own = self.by_address.get_mut(&from)?;
-        let work = own.pop_front();
-        if own.is_empty() {
-            self.by_address.remove(&from);
-        } else {
-            self.turns.push_back(from);
+        self.count = self.count.checked_sub(1)?;
+        let Some(mut part) = self.turns.pop_front() else { return self.work.pop_front() };
+        let work = part.take();
+        if part.count > 0 {
+            self.turns.push_back(part);
         }
-        self.count -= 1;
         work
+    }
+
+    /// Drops the newest work of the part with the most. There must be work.
+    fn drop_from_busiest(&mut self) {
+        self.count -= 1;
+        match self.turns.iter_mut().max_by_key(|part| part.count) {
+            Some(part) => part.drop_from_busiest(),
+            None => drop(self.work.pop_back()),
+        }
+        self.turns.retain(|part| part.count > 0);
+    }
+}
+
+/// The prefixes of an address, the shortest first. An IPv4 address stands for itself.
+fn prefixes(from: Option<IpAddr>) -> [u128; 3] {
+    match from.map(|address| address.to_canonical()) {
+        Some(IpAddr::V6(address)) => {
+            PREFIX_BITS.map(|bits| address.to_bits() & (u128::MAX << (128 - bits)))
+        }
+        Some(IpAddr::V4(address)) => [address.to_ipv6_mapped().to_bits(); 3],
+        None => [u128::MAX; 3],
     }
 }
 
@@ -109,21 +149,40 @@ impl Waiting {
 mod tests {
     use super::*;
 
-    #[test]
-    fn addresses_take_turns() {
+    /// The addresses of the work that is done, in its order, if all of this arrives first.
+    fn served(addresses: impl IntoIterator<Item = String>) -> Vec<String> {
         let queue = Queue::default();
         let order = Arc::new(Mutex::new(Vec::new()));
-        let address = |last: u8| Some(IpAddr::from([10, 0, 0, last]));
-        for (last, number) in [(1, 1), (1, 2), (1, 3), (2, 4), (3, 5)] {
+        for address in addresses {
             let order = Arc::clone(&order);
-            assert!(
-                queue.push(address(last), Box::new(move || order.lock().unwrap().push(number)))
-            );
+            let from = Some(address.parse().unwrap());
+            queue.push(from, Box::new(move || order.lock().unwrap().push(address)));
         }
-        for _ in 0..5 {
-            queue.next()();
+        let mut waiting = queue.lock();
+        std::iter::from_fn(|| waiting.take()).for_each(|work| work());
+        assert!(waiting.turns.is_empty());
+        order.lock().unwrap().clone()
+    }
+
+    #[test]
+    fn addresses_take_turns() {
+        let [a, mapped, b, c] = ["10.0.0.1", "::ffff:10.0.0.1", "10.0.0.2", "::ffff:10.0.0.3"];
+        assert_eq!(served([a, mapped, a, b, c].map(str::to_owned)), [a, b, c, mapped, a]);
+    }
+
+    #[test]
+    fn a_flood_leaves_room_and_the_second_turn_to_another_client() {
+        type Flood = fn(usize) -> String;
+        let floods: [(Flood, &str, usize); 4] = [
+            (|_| "2001:db8::1".to_owned(), "2001:db8::2", WAITING_PER_ADDRESS_MAX + 1),
+            (|n| format!("2001:db8::{n:x}"), "2001:db8:0:1::1", WAITING_MAX),
+            (|n| format!("2001:db8:0:{n:x}::1"), "2001:db8:1::1", WAITING_MAX),
+            (|n| format!("2001:db8::{:x}", n % 5), "10.0.0.1", WAITING_MAX),
+        ];
+        for (flood, other, kept) in floods {
+            let flood = || (0..WAITING_MAX + 10).map(flood);
+            let order = served(flood().chain([other.to_owned()]).chain(flood().take(10)));
+            assert_eq!((order[1].as_str(), order.len()), (other, kept));
         }
-        assert_eq!(*order.lock().unwrap(), [1, 4, 5, 2, 3]);
-        assert!(queue.lock().take().is_none() && queue.lock().by_address.is_empty());
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct Claims {
     /// The entry that the member which issued the token had applied. It knew this user.
     pub(super) known_at: Index,
     /// See [`kvd_core::auth::User::password_set`].
-    password_set: u64,
+    pub(super) password_set: u64,
     /// When the token was issued, in seconds since 1970.
     issued: i64,
     number: u64,
@@ -56,23 +56,34 @@ impl SimpleTokens {
         Self { ttl, used }
     }
 
-    /// A token for a user. `number` distinguishes tokens of the same second.
-    pub(super) fn issue(&self, auth: &Auth, user: &str, known_at: Index, number: u64) -> String {
+    /// A token for a user. `number` distinguishes tokens of the same second. `None` if the cluster has no secret.
+    pub(super) fn issue(
+        &self,
+        auth: &Auth,
+        user: &str,
+        known_at: Index,
+        number: u64,
+    ) -> Option<String> {
         let password_set = auth.user(user).map_or(0, |user| user.password_set);
         let numbers = [number, now().cast_unsigned(), password_set, known_at.0];
         let mut claims: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
         claims.extend_from_slice(user.as_bytes());
-        let tag = hmac::sign(&key(auth), &claims);
+        let tag = hmac::sign(&key(auth)?, &claims);
         let token = BASE64_URL_SAFE_NO_PAD.encode([tag.as_ref(), &claims].concat());
         // etcd's tokens end like this, too.
-        format!("{token}.{known_at}")
+        Some(format!("{token}.{known_at}"))
+    }
+
+    /// The entry that the issuer had applied, if the token tells the truth.
+    pub(super) fn issued_at(token: &str) -> Option<Index> {
+        token.split_once('.')?.1.parse().ok().map(Index)
     }
 
     /// Returns the content of a token if a member of this cluster has signed it.
     pub(super) fn open(auth: &Auth, token: &str) -> Option<Claims> {
         let token = BASE64_URL_SAFE_NO_PAD.decode(token.split_once('.')?.0).ok()?;
         let (tag, claims) = token.split_at_checked(TAG_BYTES)?;
-        hmac::verify(&key(auth), claims, tag).ok()?;
+        hmac::verify(&key(auth)?, claims, tag).ok()?;
         let (numbers, user) = claims.split_at_checked(4 * 8)?;
         let mut numbers = numbers.chunks_exact(8).filter_map(|bytes| bytes.try_into().ok());
         let mut next = || numbers.next().map(u64::from_be_bytes);
@@ -112,6 +123,25 @@ impl SimpleTokens {
     }
 }
 
-fn key(auth: &Auth) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, &auth.token_key)
+/// `None` if the secret is empty, because any client could sign with that.
+fn key(auth: &Auth) -> Option<hmac::Key> {
+    (!auth.token_key.is_empty()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &auth.token_key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_secret_signs_nothing_and_accepts_nothing() {
+        let tokens = SimpleTokens::new(Duration::from_secs(300));
+        let mut auth = Auth::default();
+        assert_eq!(tokens.issue(&auth, "root", Index(7), 1), None);
+        // HMAC pads its key with zeros, so this one signs like the empty key.
+        auth.token_key = vec![0].into();
+        let token = tokens.issue(&auth, "root", Index(7), 1).unwrap();
+        assert_eq!(SimpleTokens::open(&auth, &token).unwrap().user, "root");
+        assert_eq!(SimpleTokens::issued_at(&token), Some(Index(7)));
+        assert_eq!(SimpleTokens::open(&Auth::default(), &token), None);
+    }
 }

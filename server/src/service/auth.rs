@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::convert::header;
 use super::{caller, request_id, status};
-use crate::credentials::{Credentials, secret};
+use crate::credentials::{Credentials, Password, secret};
 
 /// Serves Auth.
 pub(crate) struct AuthService {
@@ -104,6 +104,7 @@ impl Auth for AuthService {
         let caller = caller::of(&request)?;
         let from = caller.client.as_ref().and_then(|client| client.address);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
+        let (name, password) = (self.credentials.login_name(name), Password::from(password));
         let token = self.credentials.log_in(&name, password, from).await;
         let token = token.map_err(|reason| {
             audit::note(&caller, &format!("user {name}"), &reason.to_string());

@@ -1,13 +1,59 @@
-//! The caller of a request. It is read once from the call's headers, and passed to everything that the call does.
+//! The caller of a request. It is read from the call's headers, and passed to everything that the call does.
 
 use std::sync::Arc;
 
 use http::HeaderMap;
-use kvd_member::{Caller, Client, User};
+use kvd_member::{Caller, Client, User, audit};
 use kvd_telemetry::traces::Span;
 use tonic::{Request, Status};
 
-use super::{deadline, request_id};
+use super::{deadline, request_id, status};
+use crate::credentials::{Credentials, Proof, Unidentified};
+
+/// The caller of a stream of requests. As in etcd, each request checks the stream's token again, which also extends
+/// the life of a simple token.
+pub(super) struct StreamCaller {
+    /// The caller without a user.
+    pub(super) anonymous: Caller,
+    credentials: Arc<Credentials>,
+    proof: Proof,
+}
+
+impl StreamCaller {
+    /// The caller of a stream that is being opened.
+    pub(super) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let anonymous = of(request)?;
+        let credentials = request.extensions().get::<Arc<Credentials>>().cloned();
+        let credentials =
+            credentials.ok_or_else(|| Status::internal("kvd: a stream without credentials"))?;
+        let proof = credentials.proof(request.metadata().as_ref(), anonymous.client.as_deref());
+        let proof = proof.map_err(|reason| refused(&anonymous, reason))?;
+        Ok(Self { anonymous, credentials, proof })
+    }
+
+    /// The caller of the next request.
+    pub(super) async fn next(&self) -> Result<Caller, Status> {
+        let user = self.credentials.identify(&self.proof).await;
+        let user = user.map_err(|reason| refused(&self.anonymous, reason))?;
+        Ok(Caller { user, ..self.anonymous.clone() })
+    }
+}
+
+/// The user of a call with one request.
+pub(super) async fn identify(
+    credentials: &Credentials,
+    caller: &Caller,
+    headers: &HeaderMap,
+) -> Result<User, Status> {
+    let refused = |reason| refused(caller, reason);
+    let proof = credentials.proof(headers, caller.client.as_deref()).map_err(refused)?;
+    credentials.identify(&proof).await.map_err(refused)
+}
+
+fn refused(caller: &Caller, reason: Unidentified) -> Status {
+    audit::note(caller, "", &reason.to_string());
+    status::unidentified(reason)
+}
 
 /// The caller of a call, with what its headers say, except for the user.
 pub(super) fn read(

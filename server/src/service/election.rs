@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use bytes::Bytes;
 use futures_util::{Stream, stream};
 use kvd_core::range::KeyRange;
 use kvd_proto::v3electionpb as pb;
@@ -9,7 +10,10 @@ use kvd_proto::v3electionpb::election_server::Election;
 use tonic::{Request, Response, Status};
 
 use super::caller;
-use super::recipe::{Goal, QueuedKey, Recipes, first_created, plain, prefix, revision, under};
+use super::recipe::{
+    Goal, QueuedKey, Recipes, first_created, plain, prefix, retain, revision, under,
+};
+use super::retained::Share;
 
 /// Serves Election.
 pub(crate) struct ElectionService {
@@ -36,7 +40,9 @@ impl Election for ElectionService {
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
+        let share = Share::of(&request)?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
+        let (name, value) = retain(&share, name, value)?;
         let waited = recipes.wait_in_queue(Goal::Lead, name.clone(), lease, value);
         let QueuedKey { header, key, created, lease } = waited.await?;
         let leader = Some(pb::LeaderKey { name, key, rev: created, lease });
@@ -75,7 +81,9 @@ impl Election for ElectionService {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
-        let prefix = prefix(&request.into_inner().name);
+        let share = Share::of(&request)?;
+        let (name, _no_value) = retain(&share, request.into_inner().name, Bytes::new())?;
+        let prefix = prefix(&name);
         let observer = Observer { recipes, prefix, told: None };
         let leaders = stream::unfold(Some(observer), |observer| async {
             let mut observer = observer?;
@@ -103,7 +111,7 @@ impl Election for ElectionService {
 /// but may miss changes in between.
 struct Observer {
     recipes: Recipes,
-    prefix: bytes::Bytes,
+    prefix: Bytes,
     /// The revision at which the key in the last answer was modified.
     told: Option<i64>,
 }
@@ -113,14 +121,16 @@ impl Observer {
         loop {
             let found = self.recipes.range_in_time(&first_created(&self.prefix)).await?;
             let after = revision(found.header.as_ref()) + 1;
-            match found.kvs.into_iter().next() {
+            let range = match found.kvs.into_iter().next() {
                 Some(kv) if self.told != Some(kv.mod_revision) => {
                     self.told = Some(kv.mod_revision);
                     return Ok(pb::LeaderResponse { header: found.header, kv: Some(kv) });
                 }
-                Some(kv) => self.recipes.changed(KeyRange::Key(kv.key), after, false).await?,
-                None => self.recipes.changed(under(&self.prefix), after, false).await?,
-            }
+                // A copy, so that the leader's value is not kept during the wait.
+                Some(kv) => KeyRange::Key(Bytes::copy_from_slice(&kv.key)),
+                None => under(&self.prefix),
+            };
+            self.recipes.changed(range, after, false).await?;
         }
     }
 }

@@ -9,7 +9,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, StatusCode, Version, header};
+use http::{HeaderMap, Method, StatusCode, Version, header};
 use kvd_core::auth::Need;
 use kvd_member::node::{Needs, Node};
 use kvd_member::{Caller, Client, audit};
@@ -20,9 +20,11 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use super::kv::KvService;
+use super::limits::LASTING_CALL_BYTES;
 use super::methods::{self, Right, Unknown};
 use super::observe::{Call, count_received, observe};
 use super::recipe::plain;
+use super::retained::{Retained, Share};
 use super::{caller, deadline, kv_server, messages, request_message, status};
 use crate::credentials::Credentials;
 use crate::listen::Services;
@@ -39,6 +41,8 @@ pub(crate) struct Calls {
     pub(crate) methods: Arc<[Arc<MethodFigures>]>,
     /// The most bytes of a message.
     pub(crate) received_max: usize,
+    /// Bounds the memory of lasting calls.
+    pub(crate) retained: Arc<Retained>,
     /// Called without a router, because almost all calls are for this service.
     pub(crate) kv: KvService,
     /// All other services.
@@ -59,7 +63,10 @@ impl Calls {
     }
 
     /// Handles one call.
-    async fn grpc(self: Arc<Self>, request: Request) -> Result<Response, Infallible> {
+    async fn grpc(self: Arc<Self>, mut request: Request) -> Result<Response, Infallible> {
+        if let Some(response) = malformed(&request) {
+            return Ok(response);
+        }
         let place = match methods::find(request.uri().path()) {
             Ok(place) => place,
             Err(unknown) => return Ok(refusal(unknown_text(unknown))),
@@ -72,11 +79,18 @@ impl Calls {
         let span = self.node.traces().call(method, request.headers());
         let client = request.extensions().get::<Arc<Client>>().cloned();
         let entered = self.enter(method, request.headers(), client, span.as_ref());
-        let response = match entered.await {
+        let entered = entered.await.and_then(|caller| {
+            let share = self.share(method, &caller, &mut request)?;
+            Ok((caller, share))
+        });
+        let mut call =
+            Call { method, figures, begun, metrics: Arc::clone(&self.metrics), span, share: None };
+        let response = match entered {
             Err(refused) => refusal(refused),
-            Ok(caller) => {
+            Ok((caller, share)) => {
+                call.share = share;
                 let until = caller.deadline;
-                let answer = pin!(self.serve(method, &figures, caller, request));
+                let answer = pin!(self.serve(method, &call.figures, caller, request));
                 let response = deadline::within(until, answer).await;
                 match until.filter(|_| method.kind != "unary") {
                     Some(deadline) => deadline::end_at(deadline, response),
@@ -84,7 +98,6 @@ impl Calls {
                 }
             }
         };
-        let call = Call { method, figures, begun, metrics: Arc::clone(&self.metrics), span };
         Ok(observe(response, call))
     }
 
@@ -105,13 +118,10 @@ impl Calls {
         let right = methods::right(method)
             .ok_or_else(|| Status::permission_denied("etcdserver: permission denied"))?;
         let mut caller = caller::read(method.name, client, headers, span);
-        if right != Right::Nothing {
-            let user = self.credentials.identify(headers, caller.client.as_deref()).await;
-            caller.user = user.map_err(|reason| {
-                audit::note(&caller, "", &reason.to_string());
-                let status = status::unidentified(reason);
-                if method.service.starts_with("v3") { plain(status) } else { status }
-            })?;
+        if right != Right::Nothing && !methods::has_many_requests(method) {
+            let user = caller::identify(&self.credentials, &caller, headers).await;
+            let is_recipe = method.service.starts_with("v3");
+            caller.user = user.map_err(|status| if is_recipe { plain(status) } else { status })?;
         }
         let need = match right {
             Right::User => Need::User,
@@ -126,6 +136,23 @@ impl Calls {
         Ok(caller)
     }
 
+    /// Counts the memory of a lasting call, and lets its service count more.
+    fn share(
+        &self,
+        method: &GrpcMethod,
+        caller: &Caller,
+        request: &mut Request,
+    ) -> Result<Option<Arc<Share>>, Status> {
+        if !methods::is_lasting(method) {
+            return Ok(None);
+        }
+        let address = caller.client.as_ref().and_then(|client| client.address);
+        let metadata = request.headers().iter().map(|(name, it)| name.as_str().len() + it.len());
+        let share = self.retained.share(address, LASTING_CALL_BYTES + metadata.sum::<usize>())?;
+        request.extensions_mut().insert(Arc::clone(&share));
+        Ok(Some(share))
+    }
+
     /// Calls the service of a method.
     async fn serve(
         &self,
@@ -138,6 +165,7 @@ impl Calls {
         let body = count_received(body, Arc::clone(&self.metrics), Arc::clone(figures));
         if method.service != kv_server::NAME {
             head.extensions.insert(caller);
+            head.extensions.insert(Arc::clone(&self.credentials));
             let request = Request::from_parts(head, Body::new(body));
             let Ok(response) = self.services.clone().oneshot(request).await;
             return etcds_wording(response);
@@ -171,6 +199,26 @@ pub(crate) fn is_grpc(request: &Request) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The response to a request that only resembles a call, with the codes of gRPC in Go. Proxies and browsers may repeat
+/// a `GET`, and the body of another type, such as gRPC-Web, would be misread.
+fn malformed(request: &Request) -> Option<Response> {
+    let content_type = request.headers().get(header::CONTENT_TYPE)?;
+    let rest = content_type.as_bytes().strip_prefix(b"application/grpc");
+    let (code, status) = if !matches!(rest, Some([] | [b'+' | b';', ..])) {
+        let text = format!("invalid gRPC request content-type {content_type:?}");
+        (StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::invalid_argument(text))
+    } else if request.method() != Method::POST {
+        let method = request.method().as_str();
+        let text = format!("Received a HEADERS frame with :method {method:?} which should be POST");
+        (StatusCode::METHOD_NOT_ALLOWED, Status::internal(text))
+    } else {
+        return None;
+    };
+    let mut response = refusal(status);
+    *response.status_mut() = code;
+    Some(response)
 }
 
 fn unknown_text(unknown: Unknown<'_>) -> Status {

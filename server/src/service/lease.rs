@@ -7,7 +7,6 @@ use futures_util::{Stream, StreamExt, stream};
 use kvd_core::command::{Command, LeaseGrant, LeaseRevoke};
 use kvd_core::ids::LeaseId;
 use kvd_core::outcome::Response as Answer;
-use kvd_member::Caller;
 use kvd_member::node::{Node, Unavailable};
 use kvd_member::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
@@ -16,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::caller::StreamCaller;
 use super::convert::header;
 use super::{caller, leader_loss, request_id, status};
 use crate::service::limits::LEASE_RENEWALS_PER_STREAM;
@@ -94,7 +94,7 @@ impl Lease for LeaseService {
         &self,
         requests: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let caller = caller::of(&requests)?;
+        let caller = Arc::new(StreamCaller::of(&requests)?);
         let wants_leader = leader_loss::is_wanted(requests.metadata());
         let (node, shutdown) = (Arc::clone(&self.node), self.shutdown.clone());
         let ended = async move {
@@ -112,7 +112,7 @@ impl Lease for LeaseService {
         let node = Arc::clone(&self.node);
         let renewed = requests
             .into_inner()
-            .map(move |request| renew(Arc::clone(&node), caller.clone(), request));
+            .map(move |request| renew(Arc::clone(&node), Arc::clone(&caller), request));
         // A client that keeps many leases has several renewals in progress, which share log entries.
         let renewed = Box::pin(renewed.buffered(LEASE_RENEWALS_PER_STREAM));
         let renewals = Renewals { renewed, ended: Box::pin(ended) };
@@ -179,10 +179,11 @@ impl Renewals {
 
 async fn renew(
     node: Arc<Node>,
-    caller: Caller,
+    caller: Arc<StreamCaller>,
     request: Result<pb::LeaseKeepAliveRequest, Status>,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let id = request?.id;
+    let caller = caller.next().await?;
     // As in etcd, the header states a revision from before the renewal.
     let header = header(node.header(), node.revision());
     let ttl = node.lease_renew(&caller, LeaseId(id)).await.map_err(status::status)?;

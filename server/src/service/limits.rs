@@ -17,3 +17,7 @@ pub(crate) const STREAM_KEYS_MAX: u64 = 65_536;
 
 /// Maximum number of renewals of one stream that are in progress at once. Further ones are not read yet.
 pub(crate) const LEASE_RENEWALS_PER_STREAM: usize = 256;
+
+/// Bytes that a stream, or a call that waits for a lock, counts besides its metadata; an idle watch stream takes that
+/// much. See `retained` for the limit.
+pub(crate) const LASTING_CALL_BYTES: usize = 24 << 10;

@@ -6,7 +6,8 @@ use kvd_proto::v3lockpb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
 use super::caller;
-use super::recipe::{Goal, Recipes, plain};
+use super::recipe::{Goal, Recipes, plain, retain};
+use super::retained::Share;
 
 /// Serves Lock.
 pub(crate) struct LockService {
@@ -27,8 +28,10 @@ impl Lock for LockService {
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
+        let share = Share::of(&request)?;
         let pb::LockRequest { name, lease } = request.into_inner();
-        let held = recipes.wait_in_queue(Goal::Lock, name, lease, Bytes::new()).await?;
+        let (name, value) = retain(&share, name, Bytes::new())?;
+        let held = recipes.wait_in_queue(Goal::Lock, name, lease, value).await?;
         Ok(Response::new(pb::LockResponse { header: held.header, key: held.key }))
     }
 

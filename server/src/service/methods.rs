@@ -92,6 +92,16 @@ pub(crate) fn is_served_by_learners(method: &GrpcMethod) -> bool {
     names.contains(&method.name)
 }
 
+/// Whether a call lasts as long as its client likes.
+pub(crate) fn is_lasting(method: &GrpcMethod) -> bool {
+    method.kind != "unary" || matches!(method.name, "Lock" | "Campaign")
+}
+
+/// Whether a call is a stream of requests. Its service identifies the user anew for each of them.
+pub(crate) fn has_many_requests(method: &GrpcMethod) -> bool {
+    method.kind == "bidi_stream"
+}
+
 /// The index in [`METHODS`] of the method with the path `/package.Service/Method`.
 pub(crate) fn find(path: &str) -> Result<usize, Unknown<'_>> {
     let path = path.strip_prefix('/').unwrap_or(path);

@@ -32,6 +32,7 @@ mod range_stream;
 mod recipe;
 mod request_id;
 mod request_message;
+mod retained;
 mod sessions;
 pub(crate) mod status;
 mod watch;
@@ -70,6 +71,7 @@ use self::maintenance::MaintenanceService;
 use self::members::MembersService;
 use self::peer::PeerService;
 use self::recipe::Recipes;
+use self::retained::Retained;
 use self::sessions::SessionsService;
 use self::watch::WatchService;
 use self::watch_server::WatchServer;
@@ -124,7 +126,9 @@ pub fn services(
         .add_service(health.max_decoding_message_size(received_max).accept_compressed(GZIP))
         .into_axum_router();
     let nothing = Router::new().fallback(layers::not_found);
-    let calls = Arc::new(Calls { node, metrics, credentials, methods, received_max, kv, services });
+    let retained = Retained::of_process();
+    let calls = Calls { node, metrics, credentials, methods, received_max, retained, kv, services };
+    let calls = Arc::new(calls);
     calls.before(plain(calls.before(nothing).into()))
 }
 

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::messages::Messages;
+use super::retained::Share;
 
 /// A call that has not ended yet.
 pub(super) struct Call {
@@ -30,6 +31,8 @@ pub(super) struct Call {
     pub(super) metrics: Arc<Metrics>,
     /// The call's span; it ends with the call.
     pub(super) span: Option<Span>,
+    /// The memory of a lasting call; it is free again when the call ends.
+    pub(super) share: Option<Arc<Share>>,
 }
 
 impl Call {

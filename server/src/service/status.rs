@@ -55,6 +55,7 @@ pub(crate) fn unidentified(reason: Unidentified) -> Status {
             "kvd: too many logins failed or wait: try again in a few seconds",
         ),
         Unidentified::Proxy => return Status::permission_denied(format!("kvd: {reason}")),
+        Unidentified::NoSecret => return Status::unavailable(format!("kvd: {reason}")),
         Unidentified::NoKey => (
             Code::FailedPrecondition,
             "kvd: this member has no private key to sign tokens with: log in at another one",

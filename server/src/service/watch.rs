@@ -8,18 +8,22 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::Stream;
-use kvd_member::node::watch::{WatchMessages, WatchStream};
+use kvd_member::node::watch::{
+    Create, INVALID_TOKEN, OLD_REVISION, TOO_MANY, WatchMessages, WatchStream,
+};
 use kvd_member::node::{Node, Unavailable};
 use kvd_member::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
 use pb::watch_request::RequestUnion;
 use tokio::task::AbortHandle;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
+use super::caller::StreamCaller;
 use super::convert::watch as convert;
 use super::leader_loss::{self, leader_lost};
+use super::retained::Share;
 use super::watch_server::Outgoing;
-use super::{caller, layers, status};
+use super::{layers, status};
 use crate::service::limits::GRPC_OVERHEAD_BYTES;
 
 /// Serves Watch.
@@ -39,12 +43,14 @@ impl WatchService {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<WatchResponses, Status> {
-        let caller = caller::of(&request)?;
+        let (caller, share) = (StreamCaller::of(&request)?, Share::of(&request)?);
         let wants_leader = leader_loss::is_wanted(request.metadata());
-        let (stream, messages) = self.node.watch(&caller).map_err(status::status)?;
+        let (stream, messages) = self.node.watch(&caller.anonymous).map_err(status::status)?;
         let failed = Arc::new(OnceLock::new());
         let client = Client {
             node: Arc::clone(&self.node),
+            caller,
+            share,
             stream,
             failed: Arc::clone(&failed),
             wants_leader,
@@ -61,6 +67,8 @@ impl WatchService {
 /// The requests of one client's stream.
 struct Client {
     node: Arc<Node>,
+    caller: StreamCaller,
+    share: Arc<Share>,
     stream: WatchStream,
     /// The reason why no more requests can be read.
     failed: Arc<OnceLock<Status>>,
@@ -89,25 +97,24 @@ impl Client {
     /// client only ends its requests, it still gets events: the JSON gateway relies on that.
     async fn serve(&self, mut requests: Streaming<pb::WatchRequest>) {
         loop {
-            match requests.message().await {
-                Ok(Some(request)) => {
-                    self.handle(request).await;
-                    // Let other tasks run, even if the client has sent many requests at once.
-                    tokio::task::yield_now().await;
-                }
+            let handled = match requests.message().await {
+                Ok(Some(request)) => self.handle(request).await,
                 Ok(None) => std::future::pending().await,
-                Err(status) => {
-                    let _first = self.failed.set(layers::too_large(&status).unwrap_or(status));
-                    return self.stream.end(Unavailable::Stopped);
-                }
+                Err(status) => Err(layers::too_large(&status).unwrap_or(status)),
+            };
+            if let Err(status) = handled {
+                let _first = self.failed.set(status);
+                return self.stream.end(Unavailable::Stopped);
             }
+            // Let other tasks run, even if the client has sent many requests at once.
+            tokio::task::yield_now().await;
         }
     }
 
-    async fn handle(&self, request: pb::WatchRequest) {
+    async fn handle(&self, request: pb::WatchRequest) -> Result<(), Status> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => match convert::create(request) {
-                Ok(create) => self.stream.create(create).await,
+                Ok(create) => self.create(create).await?,
                 Err(reason) => self.stream.refuse(reason).await,
             },
             Some(RequestUnion::CancelRequest(request)) => {
@@ -117,6 +124,30 @@ impl Client {
             // As in etcd, an empty request is ignored.
             None => {}
         }
+        // Gives back the memory of watches that were refused or have ended.
+        self.share.keep(self.stream.bytes())
+    }
+
+    /// Creates a watch, or refuses it on the stream: clients such as jetcd log in again only after such a response.
+    /// Fails if this member cannot check the token now, so that the client goes to another one.
+    async fn create(&self, create: Create) -> Result<(), Status> {
+        let caller = match self.caller.next().await {
+            Ok(caller) => caller,
+            Err(status) => {
+                let reason = match status.code() {
+                    Code::Unauthenticated => INVALID_TOKEN,
+                    Code::InvalidArgument => OLD_REVISION,
+                    _ => return Err(status),
+                };
+                self.stream.refuse(reason).await;
+                return Ok(());
+            }
+        };
+        match self.share.keep(self.stream.bytes() + create.interest.bytes()) {
+            Ok(()) => self.stream.create_for(&caller, create).await,
+            Err(_no_room) => self.stream.refuse(TOO_MANY).await,
+        }
+        Ok(())
     }
 
     /// Reports progress to watches without events at regular intervals. Never returns.

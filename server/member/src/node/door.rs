@@ -100,6 +100,8 @@ impl Node {
             // Rare steps are boxed, so that the future of each write stays small.
             Box::pin(self.prepare(&mut command)).await?;
         }
+        // Only the token: the state machine cannot tell its user from a later one of the same name.
+        permit(&self.published.view(), caller, Vec::new)?;
         if caller.user == User::Anonymous && self.published.view().auth().enabled {
             // The state machine would refuse it, too, but then it would be in the log. Authentication may have been
             // turned off a moment ago, through another member.
@@ -351,7 +353,7 @@ fn permit(
     match caller.user.actor() {
         Some(actor) if auth.enabled => {
             let needs = needs();
-            let permitted = auth.permits(actor, &needs);
+            let permitted = caller.user.check_token(auth).and(auth.permits(actor, &needs));
             let refused = |error: &AuthError| audit::refused(caller, &needs, &error.to_string());
             Ok(permitted.inspect_err(refused).map_err(Rejection::from)?)
         }

@@ -21,11 +21,13 @@ pub(crate) fn create(request: pb::WatchCreateRequest) -> Result<Create, &'static
     if request.start_revision < 0 {
         return Err("etcdserver: mvcc: required revision has been compacted");
     }
-    let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key };
+    // Copies, because a part of the message would keep the whole of it in memory as long as the watch lasts.
+    let key = Bytes::copy_from_slice(if request.key.is_empty() { b"\0" } else { &request.key[..] });
+    let range_end = Bytes::copy_from_slice(&request.range_end);
     let leaves_out = |filter: FilterType| request.filters.contains(&filter.into());
     Ok(Create {
         interest: Interest {
-            range: KeyRange::new(key, request.range_end),
+            range: KeyRange::new(key, range_end),
             no_put: leaves_out(FilterType::Noput),
             no_delete: leaves_out(FilterType::Nodelete),
             prev_kv: request.prev_kv,

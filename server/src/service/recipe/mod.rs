@@ -29,10 +29,14 @@ use tonic::{Code, Request, Status};
 pub(crate) use self::queue::{Goal, QueuedKey};
 use super::kv::KvService;
 use super::lease::LeaseService;
+use super::retained::Share;
 use super::{caller, status};
 
 /// Pause before a request that the cluster could not answer is retried.
 const RETRY: Duration = Duration::from_millis(50);
+
+/// The most copies of its name that a waiting call has: in keys, prefixes, ranges and its watch.
+const NAME_COPIES: usize = 8;
 
 /// The services that locks and elections use. Clones share them.
 #[derive(Clone)]
@@ -172,6 +176,13 @@ pub(super) fn plain(status: Status) -> Status {
         Code::DeadlineExceeded | Code::Cancelled => status,
         _ => Status::unknown(status.message()),
     }
+}
+
+/// Counts the memory of a call that will wait, and returns copies of its name and value. The originals would keep their
+/// whole message in memory.
+pub(super) fn retain(share: &Share, name: Bytes, value: Bytes) -> Result<(Bytes, Bytes), Status> {
+    share.keep(NAME_COPIES * name.len() + value.len())?;
+    Ok((Bytes::copy_from_slice(&name), Bytes::copy_from_slice(&value)))
 }
 
 /// The prefix of all keys under a name.

@@ -162,9 +162,11 @@ impl Recipes {
         let prefix = prefix(name);
         loop {
             let before = self.range_in_time(&last_created(&prefix, queued.created - 1)).await?;
-            let Some(nearest) = before.kvs.first() else { break };
+            // A copy, so that the other caller's value is not kept during the wait.
+            let nearest = before.kvs.into_iter().next().map(|kv| Bytes::copy_from_slice(&kv.key));
+            let Some(nearest) = nearest else { break };
             let from = revision(before.header.as_ref());
-            self.changed(KeyRange::Key(nearest.key.clone()), from, true).await?;
+            self.changed(KeyRange::Key(nearest), from, true).await?;
         }
         if goal == Goal::Lead {
             return Ok(queued.header);

@@ -25,6 +25,9 @@ use crate::limits::WATCHERS_PER_STREAM_MAX;
 
 pub(crate) use self::deliver::Delivering;
 
+/// The reason for refusing a watch beyond a limit.
+pub const TOO_MANY: &str = "etcdserver: too many requests";
+
 /// Identifies a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct StreamKey(u64);
@@ -60,7 +63,10 @@ pub(crate) struct Hub {
 
 #[derive(Debug)]
 struct Stream {
+    /// The user that created the latest watch.
     user: User,
+    /// Bytes of memory that its watches take.
+    bytes: usize,
     outbox: Arc<Outbox>,
     watchers: BTreeMap<WatchId, WatcherKey>,
     next_id: i64,
@@ -151,19 +157,22 @@ impl Hub {
         }
     }
 
-    pub(crate) fn open(&mut self, outbox: Arc<Outbox>, user: User) -> StreamKey {
+    pub(crate) fn open(&mut self, outbox: Arc<Outbox>) -> StreamKey {
         let key = StreamKey(self.next_key());
-        self.streams.insert(key, Stream { user, outbox, watchers: BTreeMap::new(), next_id: 0 });
+        let (user, watchers) = (User::Anonymous, BTreeMap::new());
+        self.streams.insert(key, Stream { user, bytes: 0, outbox, watchers, next_id: 0 });
         key
     }
 
-    /// Whether this was called with the same users and roles before.
-    pub(crate) fn has_judged(&mut self, auth: &Arc<Auth>) -> bool {
+    /// Bytes of memory that the watches of a stream take.
+    pub(crate) fn bytes(&self, stream: StreamKey) -> usize {
+        self.streams.get(&stream).map_or(0, |stream| stream.bytes)
+    }
+
+    /// The users and roles of the previous call, unless they are the same.
+    pub(crate) fn judged_before(&mut self, auth: &Arc<Auth>) -> Option<Arc<Auth>> {
         let is_same = Arc::ptr_eq(&self.judged, auth);
-        if !is_same {
-            self.judged = Arc::clone(auth);
-        }
-        is_same
+        (!is_same).then(|| std::mem::replace(&mut self.judged, Arc::clone(auth)))
     }
 
     /// The watches that a check refuses, in the order of their creation.
@@ -192,16 +201,16 @@ impl Hub {
 
     /// Creates a watch, or answers why it cannot be created. Every request gets exactly one answer, in order, because
     /// clients match answers to requests by nothing else.
-    pub(crate) fn create(&mut self, stream: StreamKey, create: Create) {
+    pub(crate) fn create(&mut self, stream: StreamKey, user: &User, create: Create) {
         let Some(target) = self.streams.get(&stream) else { return };
         let reason = if create.interest.range.is_empty() {
             "mvcc: watcher range is empty"
         } else if create.id.is_some_and(|id| target.watchers.contains_key(&id)) {
             "mvcc: duplicate watch ID provided on the WatchStream"
         } else if target.watchers.len() >= WATCHERS_PER_STREAM_MAX {
-            "etcdserver: too many requests"
+            TOO_MANY
         } else {
-            return self.register(stream, create);
+            return self.register(stream, user, create);
         };
         self.refuse(stream, reason);
     }
@@ -213,7 +222,7 @@ impl Hub {
         }
     }
 
-    fn register(&mut self, stream: StreamKey, create: Create) {
+    fn register(&mut self, stream: StreamKey, user: &User, create: Create) {
         let key = WatcherKey(self.next_key());
         let Some(target) = self.streams.get_mut(&stream) else { return };
         let id = create.id.unwrap_or_else(|| {
@@ -224,6 +233,8 @@ impl Hub {
             WatchId(target.next_id - 1)
         });
         target.watchers.insert(id, key);
+        target.user = user.clone();
+        target.bytes += create.interest.bytes();
         target.outbox.answer(Message::Created { id, revision: self.revision });
         let late = i64::from(active(Mutant::EventLostOnResume));
         let next = create.start.map_or(self.revision.next(), |start| Revision(start.0 + late));
@@ -256,6 +267,8 @@ impl Hub {
     pub(crate) fn end(&mut self, stream: StreamKey, id: WatchId, reason: &'static str) {
         let Some(target) = self.streams.get_mut(&stream) else { return };
         let Some(key) = target.watchers.remove(&id) else { return };
+        let class = self.watchers.get(&key).and_then(|watcher| self.classes.get(watcher.class));
+        target.bytes -= class.map_or(0, |class| class.interest.bytes());
         let outbox = Arc::clone(&target.outbox);
         self.remove(key);
         outbox.answer(Message::Canceled { id, revision: self.revision, reason });

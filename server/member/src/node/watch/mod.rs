@@ -41,9 +41,10 @@ use crate::limits::{
 };
 use crate::threads::ReaderPool;
 
-pub use self::hub::Counts;
+pub use self::hub::{Counts, TOO_MANY};
 pub use self::outbox::{Batch, Message};
 pub use self::request::{Create, Interest, WatchId};
+pub use self::rights::{INVALID_TOKEN, OLD_REVISION};
 pub use self::stream::{WatchMessages, WatchStream};
 
 /// All watches of a member.

@@ -4,6 +4,9 @@ use kvd_core::event::EventKind;
 use kvd_core::ids::Revision;
 use kvd_core::range::KeyRange;
 
+/// Bytes of memory that a watch takes besides its keys.
+const WATCH_BYTES: usize = 1280;
+
 /// A watch's id, unique on its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub i64);
@@ -27,6 +30,15 @@ pub struct Interest {
 }
 
 impl Interest {
+    /// Bytes of memory that a watch with this interest takes.
+    pub fn bytes(&self) -> usize {
+        WATCH_BYTES
+            + match &self.range {
+                KeyRange::Key(key) | KeyRange::From(key) => key.len(),
+                KeyRange::Between { start, end } => start.len() + end.len(),
+            }
+    }
+
     /// Whether an event of a key in the range is wanted.
     pub(crate) fn wants(&self, kind: EventKind) -> bool {
         match kind {

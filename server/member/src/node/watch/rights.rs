@@ -13,22 +13,30 @@ use super::hub::{Hub, StreamKey};
 use super::request::Create;
 use crate::{Caller, User, audit};
 
+/// The reason for refusing a watch whose token is not valid. Like the others, it is how Go prints the error of a call.
+pub const INVALID_TOKEN: &str =
+    "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
+
+/// The reason if the token belongs to another revision of users and roles.
+pub const OLD_REVISION: &str =
+    "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old";
+
 impl Watches {
     /// Creates a watch, or answers why it cannot be created. Rights are checked under the hub's lock, so that no watch
     /// is created between a change of rights and the look for watches that it ends.
     pub(super) fn create(&self, caller: &Caller, stream: StreamKey, create: Create) {
         let mut hub = self.hub();
-        let view = self.published.view();
+        let view = self.judged_view(&mut hub);
         let needs = [Need::Read(create.interest.range.clone())];
         let is_checked = !active(Mutant::PastNeedsNothing) || create.start.is_none();
-        let actor = caller.user.actor().filter(|_| is_checked);
-        let refused = actor.and_then(|actor| view.auth().permits(actor, &needs).err());
-        match refused {
+        let (actor, auth) = (caller.user.actor().filter(|_| is_checked), view.auth());
+        let permitted = |actor| caller.user.check_token(auth).and(auth.permits(actor, &needs));
+        match actor.and_then(|actor| permitted(actor).err()) {
             Some(error) => {
                 audit::refused(caller, &needs, &error.to_string());
                 hub.refuse(stream, reason(error));
             }
-            None => hub.create(stream, create),
+            None => hub.create(stream, &caller.user, create),
         }
     }
 
@@ -46,17 +54,27 @@ impl Watches {
 impl Hub {
     /// Ends the watches that their users have no right to.
     fn judge(&mut self, auth: &Arc<Auth>) {
-        if !self.has_judged(auth) {
-            for (stream, id, refused) in self.refused(|user, range| may_go_on(auth, user, range)) {
-                self.end(stream, id, reason(refused));
-            }
+        let Some(before) = self.judged_before(auth) else { return };
+        let check = |user: &User, range: &KeyRange| may_go_on(&before, auth, user, range);
+        for (stream, id, refused) in self.refused(check) {
+            self.end(stream, id, reason(refused));
         }
     }
 }
 
 /// The user's present rights count, not the age of the identification: the user can't renew that on an open stream.
-fn may_go_on(auth: &Auth, user: &User, range: &KeyRange) -> Result<(), AuthError> {
+///
+/// As in etcd, a watch outlives its user's password. But if several changes were applied at once, a new password may
+/// belong to a new user of the same name, so the client must log in again.
+fn may_go_on(before: &Auth, auth: &Auth, user: &User, range: &KeyRange) -> Result<(), AuthError> {
     let Some(actor) = user.actor() else { return Ok(()) };
+    if matches!(user, User::LoggedIn { .. })
+        && auth.enabled
+        && auth.revision > before.revision + 1
+        && auth.user(&actor.user).is_some_and(|user| user.password_set > before.revision)
+    {
+        return Err(AuthError::OldRevision);
+    }
     let actor = Actor { user: actor.user.clone(), auth_revision: Actor::PRESENT };
     auth.permits(&actor, &[Need::Read(range.clone())])
 }
@@ -67,9 +85,7 @@ fn reason(error: AuthError) -> &'static str {
         AuthError::UserEmpty => {
             "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
         }
-        AuthError::OldRevision => {
-            "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
-        }
+        AuthError::OldRevision => OLD_REVISION,
         _ => "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
     }
 }

@@ -34,17 +34,22 @@ impl WatchStream {
     pub(crate) fn open(watches: &Arc<Watches>, caller: Caller) -> (Self, WatchMessages) {
         let events_are_kept = watches.feed.interest();
         let outbox = Arc::new(Outbox::new(Arc::clone(&watches.waiting)));
-        let key = watches.hub().open(Arc::clone(&outbox), caller.user.clone());
+        let key = watches.hub().open(Arc::clone(&outbox));
         let stream = Self { watches: Arc::clone(watches), outbox, key, caller };
         let messages = WatchMessages { stream: stream.clone(), _events_are_kept: events_are_kept };
         (stream, messages)
     }
 
-    /// Creates a watch, or answers why it cannot be created.
+    /// Creates a watch for the caller that opened the stream, or answers why it cannot be created.
     pub async fn create(&self, create: Create) {
+        self.create_for(&self.caller, create).await;
+    }
+
+    /// The same for a caller that was identified later.
+    pub async fn create_for(&self, caller: &Caller, create: Create) {
         self.outbox.room_for_answer().await;
         self.watches.up_to_date().await;
-        self.watches.create(&self.caller, self.key, create);
+        self.watches.create(caller, self.key, create);
         self.watches.tell();
     }
 
@@ -60,6 +65,11 @@ impl WatchStream {
         self.outbox.room_for_answer().await;
         self.watches.up_to_date().await;
         self.watches.hub().cancel(self.key, id);
+    }
+
+    /// Bytes of memory that the stream's watches take.
+    pub fn bytes(&self) -> usize {
+        self.watches.hub().bytes(self.key)
     }
 
     /// Asks for the stream's progress.
