@@ -7,6 +7,7 @@ mod excess;
 mod flags;
 mod habits;
 mod manual;
+mod screening;
 mod tokens;
 mod traces;
 mod transcripts;

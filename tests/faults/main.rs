@@ -3,6 +3,7 @@
 mod away;
 mod backup;
 mod backups;
+mod bounds;
 mod certificates;
 mod diverged;
 mod hazards;

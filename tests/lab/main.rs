@@ -12,6 +12,7 @@ mod disk_full;
 mod doctor;
 mod failover;
 mod fixtures;
+mod floods;
 mod generated;
 mod heartbeats;
 mod leases;

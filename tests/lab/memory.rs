@@ -10,9 +10,10 @@ use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::programs;
 use kvd_kit::settings::runs;
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::process::peak_resident_bytes;
 use tokio::task::JoinSet;
 
-use crate::memory_limit::{MemoryLimit, peak_resident_bytes};
+use crate::memory_limit::MemoryLimit;
 
 const MIB: u64 = 1 << 20;
 /// Bytes of a value.

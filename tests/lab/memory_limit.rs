@@ -61,12 +61,3 @@ impl Drop for MemoryLimit {
         let _left = fs::remove_dir(&self.group);
     }
 }
-
-/// The maximum resident memory of a process so far, in bytes.
-pub(crate) fn peak_resident_bytes(pid: u32) -> anyhow::Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kibibytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
-    let kibibytes: u64 = kibibytes.context("the kernel tells the peak")?.trim().parse()?;
-    Ok(kibibytes * 1024)
-}

@@ -18,6 +18,7 @@ pub mod manual;
 pub mod operator;
 pub mod pki;
 pub mod process;
+pub mod raw;
 pub mod script;
 pub mod snapshot;
 pub mod tokens;

@@ -62,3 +62,12 @@ impl Process {
         Ok(kill_process(pid, signal)?)
     }
 }
+
+/// The maximum resident memory of a process so far, in bytes.
+pub fn peak_resident_bytes(pid: u32) -> anyhow::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kibibytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
+    let kibibytes: u64 = kibibytes.context("the kernel tells the peak")?.trim().parse()?;
+    Ok(kibibytes * 1024)
+}

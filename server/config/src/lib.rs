@@ -131,6 +131,8 @@ pub struct Config {
     pub backup: Option<BackupConfig>,
     /// Maximum size of a write in bytes.
     pub request_bytes_max: usize,
+    /// Maximum memory for one response that is not sent in pieces, in bytes.
+    pub response_bytes_max: u64,
     /// Maximum number of operations in a transaction.
     pub txn_ops_max: usize,
     /// How connections of clients are kept.

@@ -74,6 +74,7 @@ pub(crate) fn config(
         auto_compaction: compaction::read(given)?,
         backup: backup::read(given)?,
         request_bytes_max: number(given, "max-request-bytes")?,
+        response_bytes_max: number(given, "max-response-bytes")?,
         txn_ops_max: number(given, "max-txn-ops")?,
         connections: connections(given)?,
         learners_max: learners_max(given)?,

@@ -320,6 +320,12 @@ pub(crate) const SERVED: &[Flag] = &[
         "How much history to keep: hours or a duration, or a number of revisions; 0 means all.",
     ),
     served("max-request-bytes", Kind::Uint, "1572864", "Maximum size of a write in bytes."),
+    served(
+        "max-response-bytes",
+        Kind::Uint,
+        "134217728",
+        "Maximum memory for the response to a transaction, a delete or a sorted range; about twice the response's size. All large responses together take at most twice as much.",
+    ),
     served("max-txn-ops", Kind::Uint, "128", "Maximum number of operations in a transaction."),
     served(
         "max-concurrent-streams",

@@ -23,7 +23,7 @@ pub use self::change::{AuthChange, Touched};
 use self::derived::{Derived, Unions};
 pub use self::needs::{Need, of_command, of_range, of_txn};
 pub use self::queries::{AuthNow, RoleNamed, RoleNames, UserNamed, UserNames};
-use self::rights::{Rights, permit};
+use self::rights::{Rights, first_forbidden};
 use crate::command::Actor;
 use crate::ids::Index;
 use crate::range::KeyRange;
@@ -235,7 +235,7 @@ impl Auth {
             Need::User => true,
             Need::Is(name) => *name == actor.user,
             Need::Holds(role) => user.roles.contains(role),
-            Need::Read(_) | Need::Write(_) => self.roles_permit(&actor.user, user, need),
+            Need::Read(_) | Need::Write(_) => self.first_forbidden(&actor.user, need).is_none(),
         };
         if user.is_root() || needs.iter().all(is_met) {
             Ok(())
@@ -244,14 +244,16 @@ impl Auth {
         }
     }
 
-    /// Whether the user's roles together permit to read or write the keys.
-    fn roles_permit(&self, name: &str, user: &User, need: &Need) -> bool {
+    /// The first key of a need to which a user lacks the right; `None` if there is none, or no such user, whom
+    /// [`Auth::permits`] refuses anyway.
+    pub(crate) fn first_forbidden(&self, name: &str, need: &Need) -> Option<Bytes> {
+        let user = self.users.get(name).filter(|user| !user.is_root())?;
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         if user.roles.len() <= FEW_ROLES {
-            return permit(roles.map(Role::rights), need);
+            return first_forbidden(roles.map(Role::rights), need);
         }
         let union = self.unions.0.of(name, || Rights::of(roles.flat_map(|role| &role.permissions)));
-        permit([&*union].into_iter(), need)
+        first_forbidden([&*union].into_iter(), need)
     }
 
     /// Adds, replaces or deletes a user.
@@ -290,7 +292,8 @@ impl Auth {
 
 /// Whether these permissions together allow to read or to write a range. This is how members decide, too.
 pub fn allows(permissions: &[Permission], need: &Need) -> bool {
-    permit([&Rights::of(permissions.iter())].into_iter(), need)
+    matches!(need, Need::Read(_) | Need::Write(_))
+        && first_forbidden([&Rights::of(permissions.iter())].into_iter(), need).is_none()
 }
 
 impl User {

@@ -43,6 +43,9 @@ pub struct Proposal {
     pub request_id: Option<RequestId>,
     /// The user who sent it, with an empty name for a client without one; `None` for the cluster itself.
     pub actor: Option<Actor>,
+    /// The [work](crate::meter::Cost::work) beyond which a transaction is refused; `None` for no limit. Releases without
+    /// this field cannot read a proposal that has it.
+    pub work_max: Option<u64>,
     /// The command.
     pub command: Command,
 }
@@ -316,7 +319,7 @@ pub struct ClusterVersion {
 impl Proposal {
     /// A command that the cluster itself sends.
     pub fn internal(command: Command) -> Self {
-        Self { trace: None, request_id: None, actor: None, command }
+        Self { trace: None, request_id: None, actor: None, work_max: None, command }
     }
 }
 
@@ -343,6 +346,20 @@ impl Command {
 }
 
 impl Txn {
+    /// Whether it names only a few single keys, so that its work is small in every state.
+    pub fn is_brief(&self) -> bool {
+        const PARTS_MAX: usize = 16;
+        let is_single = |range: &KeyRange| matches!(range, KeyRange::Key(_));
+        let is_brief = |op: &TxnOp| match op {
+            TxnOp::Range(query) => is_single(&query.range),
+            TxnOp::Put(_) | TxnOp::DeleteRange(_) => true,
+            TxnOp::Txn(_) => false,
+        };
+        self.compares.len() + self.success.len() + self.failure.len() <= PARTS_MAX
+            && self.compares.iter().all(|compare| is_single(&compare.range))
+            && self.success.iter().chain(&self.failure).all(is_brief)
+    }
+
     /// Whether a branch contains a put, at any depth.
     pub fn puts(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {

@@ -15,6 +15,7 @@
 //! Don't confuse the four counters: *index* (position in the Raft log), *term*, *revision* (the store's counter) and
 //! *version* (puts of one key since its creation). See [`ids`].
 
+mod admission;
 pub mod auth;
 pub mod checkpoint;
 pub mod codec;
@@ -26,6 +27,7 @@ pub mod lease;
 pub mod limits;
 pub mod member_id;
 pub mod members;
+pub mod meter;
 pub mod mutants;
 pub mod mvcc;
 pub mod outcome;

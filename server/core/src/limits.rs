@@ -64,6 +64,26 @@ pub const ANSWER_BYTES_AHEAD: u64 = 1 << 20;
 /// Maximum bytes of records in one answer: etcd's gRPC messages can have 2 GiB, including a header.
 pub const ANSWER_BYTES_MAX: u64 = (1 << 31) - (1 << 10);
 
+/// Bytes of one piece of an answer that is larger than [`ANSWER_BYTES_AHEAD`], plus at most one record.
+pub const ANSWER_PIECE_BYTES: usize = 256 << 10;
+
+/// Bytes of memory that a key of a decoded answer takes, besides two copies of its record.
+pub const ANSWER_KEY_BYTES: u64 = 256;
+
+/// Bytes of memory that an operation takes in the answer of a transaction.
+pub const ANSWER_OP_BYTES: u64 = 128;
+
+/// The work of visiting one key, in the unit of [`TXN_WORK_MAX`]. Results of entries depend on it.
+pub const KEY_WORK: u64 = 16;
+
+/// The work of one transaction, in bytes of values that it compares, sorts or keeps with `ignore_value`; or four million
+/// keys. Nothing else is applied during that fraction of a second. Beyond it, the transaction is refused with
+/// `TooMuchWork`. Proposers write the limit into the entry, so another release may choose another one.
+pub const TXN_WORK_MAX: u64 = 64 << 20;
+
+/// Keys that a transaction may look at on the member that answers it, including deleted ones.
+pub const TXN_KEYS_MAX: u64 = 2 * TXN_WORK_MAX / KEY_WORK;
+
 /// Keys of one compaction step. Entries are applied between the steps, so compaction doesn't hold up writes.
 pub const COMPACT_STEP_KEYS: usize = 64;
 
@@ -99,6 +119,11 @@ pub const REQUEST_ANSWERS_MAX: usize = 65_536;
 /// Maximum bytes of one remembered answer. Of a larger answer only the revision is kept.
 pub const REQUEST_ANSWER_BYTES_MAX: usize = 1024;
 
+/// Bytes of memory beyond which an answer is certainly too large to be remembered, so that members stop building it. An
+/// encoded key has at least 7 bytes and takes less than 64 times that in memory; an operation has at least 3.
+pub const REQUEST_ANSWER_MEMORY_MAX: u64 = 64 * REQUEST_ANSWER_BYTES_MAX as u64;
+
+const _: () = assert!(ANSWER_KEY_BYTES <= 48 * 7 && ANSWER_OP_BYTES <= 48 * 3, "see above");
 const _: () = assert!(REQUEST_WINDOW as usize <= REQUEST_ANSWERS_MAX, "one session must fit");
 const _: () =
     assert!(BLOCK_BYTES_MAX * 19 < 512 * 1024 / 4 - 20, "19 items of a sled leaf must not spill");

@@ -3,6 +3,9 @@
 //! There are two kinds of errors, and confusing them would make members differ: a [`Rejection`] is the same on every
 //! member and is an answer to the client; after a [`Fatal`] this member must stop.
 
+use std::any::Any;
+use std::sync::Arc;
+
 use thiserror::Error;
 
 use crate::auth::AuthError;
@@ -10,6 +13,7 @@ use crate::command::AlarmKind;
 use crate::event::{Event, KeyValue};
 use crate::ids::{LeaseId, LogId, MemberId, Revision};
 use crate::lease::table::LeaseChange;
+use crate::limits::{ANSWER_KEY_BYTES, ANSWER_OP_BYTES};
 use crate::pieces::KvPieces;
 
 /// What one committed entry did.
@@ -21,7 +25,7 @@ pub struct Applied {
     pub revision: Revision,
     /// The request was applied before: the answer is the first one's, and nothing changed.
     pub repeated: bool,
-    /// The answer, the same on every member.
+    /// The answer. A rejection is the same on every member, except [`Rejection::AnswerNotKept`].
     pub outcome: Result<Response, Rejection>,
     /// The changes it made, in order; all belong to `revision`.
     pub events: Vec<Event>,
@@ -29,22 +33,72 @@ pub struct Applied {
     pub leases: Vec<LeaseChange>,
     /// The membership or the members table changed.
     pub members_changed: bool,
+    /// Set by the member, to count the answer's memory.
+    pub hold: Hold,
 }
 
+/// Something that lives as long as an answer. It is no part of the result, so all are equal.
+#[derive(Clone, Debug, Default)]
+pub struct Hold(pub Option<Arc<dyn Any + Send + Sync>>);
+
+impl PartialEq for Hold {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Hold {}
+
 impl Applied {
-    /// The answer to a request that was refused before it reached the log; `at` and `revision` are those of the
-    /// refusing member.
-    pub fn refused(at: LogId, revision: Revision, rejection: Rejection) -> Self {
+    /// An answer alone, without changes.
+    pub fn new(at: LogId, revision: Revision, outcome: Result<Response, Rejection>) -> Self {
         Self {
             log_id: at,
             revision,
             repeated: false,
-            outcome: Err(rejection),
+            outcome,
             events: Vec::new(),
             leases: Vec::new(),
             members_changed: false,
+            hold: Hold::default(),
         }
     }
+
+    /// The answer to a request that was refused before it reached the log; `at` and `revision` are those of the
+    /// refusing member.
+    pub fn refused(at: LogId, revision: Revision, rejection: Rejection) -> Self {
+        Self::new(at, revision, Err(rejection))
+    }
+
+    /// Bytes of memory that the answer takes until it is sent; no more than [`Cost::answer`](crate::meter::Cost::answer)
+    /// counted for it.
+    pub fn answer_bytes(&self) -> u64 {
+        match &self.outcome {
+            Ok(Response::Put(answer)) => kvs_bytes(answer.prev_kv.as_slice()),
+            Ok(Response::DeleteRange(answer)) => kvs_bytes(&answer.prev_kvs),
+            Ok(Response::Txn(answer)) => txn_bytes(answer),
+            _ => 0,
+        }
+    }
+
+    /// Keeps only the revision at which the request was applied.
+    pub fn drop_answer(&mut self) {
+        self.outcome = Err(Rejection::AnswerNotKept { revision: self.revision });
+    }
+}
+
+fn kvs_bytes(kvs: &[KeyValue]) -> u64 {
+    kvs.iter().map(|kv| ANSWER_KEY_BYTES + 2 * (kv.key.len() + kv.value.len()) as u64).sum()
+}
+
+fn txn_bytes(answer: &TxnAnswer) -> u64 {
+    let of_op = |op: &OpAnswer| match op {
+        OpAnswer::Range(answer, _) => ANSWER_OP_BYTES + kvs_bytes(&answer.kvs),
+        OpAnswer::Put(answer, _) => ANSWER_OP_BYTES + kvs_bytes(answer.prev_kv.as_slice()),
+        OpAnswer::DeleteRange(answer, _) => ANSWER_OP_BYTES + kvs_bytes(&answer.prev_kvs),
+        OpAnswer::Txn(answer) => txn_bytes(answer),
+    };
+    answer.responses.iter().map(of_op).sum()
 }
 
 /// A successful answer.
@@ -119,7 +173,7 @@ pub enum EncodedKvs {
     /// The keys follow [`EncodedKvs::ROOM`] bytes of free space for headers, so that the sender doesn't copy the keys.
     Whole(Vec<u8>),
     /// More than [`ANSWER_BYTES_AHEAD`](crate::limits::ANSWER_BYTES_AHEAD): they are read while they are sent.
-    InPieces(KvPieces),
+    InPieces(Box<KvPieces>),
 }
 
 impl EncodedKvs {
@@ -196,9 +250,12 @@ pub enum Rejection {
     /// The CORRUPT alarm is raised.
     #[error("corrupt cluster")]
     Corrupt,
-    /// The result doesn't fit into one answer.
-    #[error("answer is larger than a message may be")]
+    /// The answer would not fit into one message, or would take too much memory. Nothing was changed.
+    #[error("answer is too large")]
     AnswerTooLarge,
+    /// The transaction would read more than [`TXN_WORK_MAX`](crate::limits::TXN_WORK_MAX). Nothing was changed.
+    #[error("transaction reads too much")]
+    TooMuchWork,
     /// The request is larger than this cluster accepts.
     #[error("request is too large")]
     RequestTooLarge,
@@ -232,7 +289,7 @@ pub enum Rejection {
     /// The session of this request id was forgotten, or never opened.
     #[error("session of the request id is not known")]
     SessionUnknown,
-    /// The request was applied before, and its answer was too large to be remembered.
+    /// No refusal: the request was applied, now or before, but its answer was too large to be built or remembered.
     #[error("request was applied at revision {revision}, its answer was not kept")]
     AnswerNotKept {
         /// The store's revision after the request was applied.

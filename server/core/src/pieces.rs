@@ -1,10 +1,12 @@
-//! The keys of a large answer, read while they are sent. Until then, each key takes 16 bytes of memory instead of its whole
-//! record, so many clients can ask for everything at the same time.
+//! The keys of a large answer, read while they are sent. An answer in key order keeps only its position in the index, so
+//! many clients can ask for everything at the same time.
 
-use crate::ids::ChangeId;
-use crate::limits::INDEX_PAGE_KEYS;
-use crate::mvcc::encoded::{put_key, sent_len};
-use crate::mvcc::index::Version;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use crate::command::RangeQuery;
+use crate::mvcc::encoded::Large;
+use crate::mvcc::range::is_in_key_order;
 use crate::outcome::Fatal;
 use crate::view::{Access, ReadError, View};
 
@@ -12,57 +14,64 @@ use crate::view::{Access, ReadError, View};
 #[derive(Clone, Debug)]
 pub struct KvPieces {
     view: View,
-    /// In reverse order: the next one is the last.
-    left: Vec<Version>,
-    left_bytes: u64,
+    query: RangeQuery,
+    /// What is left. Sorted keys are in reverse order: the next one is the last.
+    left: Large,
+    /// The last key that was read.
+    after: Option<Arc<[u8]>>,
 }
 
 impl KvPieces {
-    pub(crate) fn new(view: &View, mut keys: Vec<Version>) -> Self {
-        keys.reverse();
-        let left_bytes = keys.iter().map(|key| sent_len(key.bytes())).sum();
-        // The caller's read ends before the pieces are read.
-        let view = View { parts: view.parts.clone(), caller: None };
-        Self { view, left: keys, left_bytes }
+    pub(crate) fn new(view: &View, query: &RangeQuery, mut left: Large) -> Self {
+        left.sorted.reverse();
+        // The caller's read, with its limits, ends before the pieces are read.
+        Self { view: View::of(Arc::clone(&view.parts)), query: query.clone(), left, after: None }
     }
 
     /// Bytes of the keys that are not read yet.
     pub fn left_bytes(&self) -> u64 {
-        self.left_bytes
+        self.left.bytes
+    }
+
+    /// Bytes of memory that the answer takes while it is sent in pieces of
+    /// [`ANSWER_PIECE_BYTES`](crate::limits::ANSWER_PIECE_BYTES).
+    pub fn memory_bytes(&self) -> u64 {
+        self.left.memory
     }
 
     /// Reads the next keys, about that many bytes and at least one key; `None` after the last one. It can block.
     pub fn next_piece(&mut self, bytes: usize) -> Result<Option<Vec<u8>>, ReadError> {
-        if self.left.is_empty() {
+        if self.left.bytes == 0 {
             return Ok(None);
         }
-        let mut piece = Vec::with_capacity(bytes);
-        while piece.len() < bytes && !self.left.is_empty() {
-            self.read_page(&mut piece, bytes)?;
+        let (reader, query) = (self.view.reader(Access::Disk), &self.query);
+        let wanted = self.left.bytes.min(bytes as u64);
+        let (mut keys, mut taken) = (Vec::new(), 0);
+        let mut take = |found| {
+            taken += reader.sent_len(&found, query.keys_only)?;
+            keys.push(found);
+            Ok(if taken < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        };
+        if is_in_key_order(query) {
+            reader.walk(&query.range, self.left.at, self.after.take(), |found| {
+                match reader.passes(&found, &query.filter)? {
+                    true => take(found),
+                    false => Ok(ControlFlow::Continue(())),
+                }
+            })?;
+        } else {
+            while let Some(found) = self.left.sorted.pop()
+                && take(found)?.is_continue()
+            {}
         }
-        let left_bytes = self.left_bytes.checked_sub(piece.len() as u64);
-        let is_right = left_bytes.is_some_and(|left| self.left.is_empty() == (left == 0));
-        self.left_bytes = left_bytes.filter(|_| is_right).ok_or_else(|| {
+        let mut piece = Vec::with_capacity(usize::try_from(taken).unwrap_or_default());
+        reader.put_keys(&mut piece, &keys, query.keys_only)?;
+        self.after = keys.pop().map(|last| last.key);
+        let is_right = taken >= wanted && taken == piece.len() as u64;
+        let left = self.left.bytes.checked_sub(taken).filter(|_| is_right);
+        self.left.bytes = left.ok_or_else(|| {
             Fatal::Invariant("keys have other lengths in the history than in the index".into())
         })?;
         Ok(Some(piece))
-    }
-
-    /// Reads some keys at once, as long as they fit.
-    fn read_page(&mut self, piece: &mut Vec<u8>, bytes: usize) -> Result<(), ReadError> {
-        let mut room = (bytes - piece.len()) as u64;
-        let mut page: Vec<ChangeId> = Vec::new();
-        while let Some(next) = self.left.last()
-            && page.len() < INDEX_PAGE_KEYS
-            && (page.is_empty() || room > 0)
-        {
-            room = room.saturating_sub(sent_len(next.bytes()));
-            page.push(next.change());
-            self.left.pop();
-        }
-        self.view.reader(Access::Disk).records(&page, &mut |record| {
-            put_key(piece, record);
-            Ok(())
-        })
     }
 }

@@ -3,6 +3,7 @@
 use crate::auth::{Need, of_range, of_txn};
 use crate::command::{AlarmKind, ClusterVersion, RangeQuery, Txn};
 use crate::ids::{Index, MemberId};
+use crate::meter::Cost;
 use crate::mvcc::hash::KvHash;
 use crate::outcome::{EncodedRange, RangeAnswer, Rejection, TxnAnswer};
 use crate::tables::Members;
@@ -21,7 +22,12 @@ pub trait Query: Send + Sync + 'static {
         vec![Need::User]
     }
 
-    /// Reads. It may run twice: from memory, and if that is not enough, with the device.
+    /// The most that it may cost. Most reads pass over the store at most once, and need no limit.
+    fn limit(&self) -> Cost {
+        Cost::ANY
+    }
+
+    /// Reads. It may run several times: from memory, and if that is not enough, with the device and higher limits.
     fn read(&self, view: &View, access: Access) -> QueryResult<Self::Answer>;
 }
 
@@ -111,6 +117,10 @@ impl Query for ReadTxn {
 
     fn needs(&self) -> Vec<Need> {
         of_txn(&self.0)
+    }
+
+    fn limit(&self) -> Cost {
+        Cost::TXN
     }
 
     fn read(&self, view: &View, access: Access) -> QueryResult<TxnAnswer> {

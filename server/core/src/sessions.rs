@@ -25,6 +25,7 @@
 //! This module knows nothing of commands and answers: the caller says what to remember.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
@@ -110,6 +111,21 @@ pub(crate) struct Sessions {
     answers: usize,
 }
 
+/// The sessions of a state, which its Views read too.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedSessions(Arc<Mutex<Sessions>>);
+
+impl SharedSessions {
+    pub(crate) fn new(sessions: Sessions) -> Self {
+        Self(Arc::new(Mutex::new(sessions)))
+    }
+
+    /// Hold it only for short. Ignores poisoning: a panic while the lock is held ends the process anyway.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Sessions> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Default for Sessions {
     fn default() -> Self {
         Self::new(Limits::REPLICATED)
@@ -141,11 +157,8 @@ impl Sessions {
         at: Index,
         rows: &mut Rows,
     ) -> Result<Option<Answer>, Rejection> {
-        let (known, before) = match self.sessions.get(&id.client) {
-            Some(session) => (session.terms.opened == id.opened, Some(session.terms)),
-            None => (self.floor < id.opened && id.opened < at, None),
-        };
-        if !known {
+        let before = self.session(id)?.map(|session| session.terms);
+        if before.is_none() && id.opened >= at {
             return Err(Rejection::SessionUnknown);
         }
         let fresh = SessionTerms { opened: id.opened, settled: 0, used: at };
@@ -160,21 +173,43 @@ impl Sessions {
         self.by_use.insert(at, id.client);
         self.set(id.client, terms, rows);
         self.forget_oldest(rows);
-        self.look_up(id)
+        Ok(self.recall(id)?.map(|(answer, _used)| answer))
     }
 
-    /// Remembers the answer to a request for which [`Sessions::begin`] returned `None`.
+    /// The remembered answer to a request, and the last use of its session, which is at or after the request's entry.
+    /// Unlike [`Sessions::begin`], it changes nothing.
+    pub(crate) fn recall(&self, id: RequestId) -> Result<Option<(Answer, Index)>, Rejection> {
+        let session = self.session(id)?;
+        let settled = session.map_or(0, |session| session.terms.settled).max(id.settled);
+        let last = settled.saturating_add(self.limits.window);
+        if id.sequence <= settled || id.sequence > last {
+            return Err(Rejection::RequestOutsideWindow);
+        }
+        Ok(session.and_then(|it| Some((it.answers.get(&id.sequence)?.clone(), it.terms.used))))
+    }
+
+    /// The session of a request; `None` if it may be created.
+    fn session(&self, id: RequestId) -> Result<Option<&Session>, Rejection> {
+        match self.sessions.get(&id.client) {
+            Some(session) if session.terms.opened == id.opened => Ok(Some(session)),
+            None if self.floor < id.opened => Ok(None),
+            _ => Err(Rejection::SessionUnknown),
+        }
+    }
+
+    /// Remembers the answer to a request for which [`Sessions::begin`] returned `None`. The answer is `None` if it was
+    /// too large to be built.
     pub(crate) fn remember(
         &mut self,
         id: RequestId,
-        answer: Bytes,
+        answer: Option<Bytes>,
         revision: Revision,
         rows: &mut Rows,
     ) {
-        let answer = match answer.len() <= self.limits.answer_bytes_max {
+        let answer = match answer.filter(|answer| answer.len() <= self.limits.answer_bytes_max) {
             // An exact copy, without spare capacity, because it stays in memory for long.
-            true => Answer::Kept(Bytes::copy_from_slice(&answer)),
-            false => Answer::NotKept(revision),
+            Some(answer) => Answer::Kept(Bytes::copy_from_slice(&answer)),
+            None => Answer::NotKept(revision),
         };
         let row = encode_answer(&answer);
         rows.replace(Table::Answer, encode_answer_key(id.client, id.sequence), None, Some(row));
@@ -197,16 +232,6 @@ impl Sessions {
             drop_row(client, sequence, &answer, rows);
             self.answers -= 1;
         }
-    }
-
-    fn look_up(&self, id: RequestId) -> Result<Option<Answer>, Rejection> {
-        let session = &self.sessions[&id.client];
-        let settled = session.terms.settled;
-        let last = settled.saturating_add(self.limits.window);
-        if id.sequence <= settled || id.sequence > last {
-            return Err(Rejection::RequestOutsideWindow);
-        }
-        Ok(session.answers.get(&id.sequence).cloned())
     }
 
     /// Forgets sessions until the limits are met. The session in use is the newest, and fits by itself.

@@ -5,26 +5,28 @@
 
 mod check;
 mod commands;
-mod leases;
+mod keys;
+pub(crate) mod leases;
 mod open;
 mod quick;
-mod requests;
+pub(crate) mod requests;
 
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use self::commands::Done;
+use self::commands::{Done, Wanted};
 use self::leases::lease_row;
 use crate::checkpoint::{Checkpoint, CheckpointStore, Meta, Table};
 use crate::codec::{decode_proposal, encode_lease};
 use crate::command::{Command, Entry, Membership};
 use crate::ids::{LogId, Revision};
 use crate::limits::{COMPACT_BLOCKS_MAX, LEASE_BYTES};
+use crate::meter::Cost;
 use crate::mvcc::Shared;
 use crate::mvcc::compact::{self, Sweep};
-use crate::outcome::{Applied, Fatal, Response};
-use crate::sessions::Sessions;
+use crate::outcome::{Applied, Fatal, Hold, Response};
+use crate::sessions::SharedSessions;
 use crate::snapshot::Capture;
 use crate::tables::{Rows, Tables};
 use crate::view::{Mark, Sparse, StateHash, View, ViewParts};
@@ -53,7 +55,7 @@ pub struct State {
     compacted: Option<Revision>,
     history_hash: u64,
     tables: Tables,
-    sessions: Sessions,
+    sessions: SharedSessions,
     rows: Rows,
     /// Sequence of the last checkpoint that was handed out.
     sequence: u64,
@@ -70,11 +72,17 @@ impl State {
         open::open(store, options)
     }
 
-    /// Applies one committed entry, in memory. Without `want_response` the answer's keys and values can be missing;
-    /// whether it succeeds, and all that it changes, is the same.
+    /// Applies one committed entry, in memory, with its whole answer or without one. See [`State::apply_within`].
+    pub fn apply(&mut self, entry: &Entry, want_response: bool) -> Result<Applied, Fatal> {
+        self.apply_within(entry, want_response.then_some(Cost::ANY))
+    }
+
+    /// Applies one committed entry, in memory. `answer` limits what building the answer may cost; beyond it, the outcome
+    /// is [`AnswerNotKept`](crate::outcome::Rejection::AnswerNotKept). With `None`, no client waits here, and a success
+    /// can have an empty response. Whether the entry succeeds, and all that it changes, never depends on `answer`.
     ///
     /// After an error the state must not be used any more.
-    pub fn apply(&mut self, entry: &Entry, want_response: bool) -> Result<Applied, Fatal> {
+    pub fn apply_within(&mut self, entry: &Entry, answer: Option<Cost>) -> Result<Applied, Fatal> {
         if entry.log_id.index <= self.applied.index {
             let (at, applied) = (entry.log_id, self.applied);
             return Err(Fatal::Invariant(format!("entry {at} was applied before: at {applied}")));
@@ -86,11 +94,12 @@ impl State {
         if let Some(bytes) = &entry.proposal {
             let proposal = decode_proposal(bytes.clone())
                 .map_err(|error| Fatal::Entry { at: entry.log_id, reason: error.to_string() })?;
+            let work_max = proposal.work_max.unwrap_or(u64::MAX);
+            let wanted = Wanted { work_max, asked: answer, kept: None };
             applied = match proposal.request_id {
-                Some(id) => self.once(entry.log_id, id, &proposal)?,
+                Some(id) => self.once(entry.log_id, id, &proposal, wanted)?,
                 None => {
-                    let (index, actor) = (entry.log_id.index, proposal.actor.as_ref());
-                    let done = self.perform(index, actor, &proposal.command, want_response)?;
+                    let done = self.perform(entry.log_id.index, &proposal, wanted)?;
                     self.told(entry.log_id, done)
                 }
             };
@@ -112,6 +121,7 @@ impl State {
             events: done.events,
             leases: done.leases,
             members_changed: false,
+            hold: Hold::default(),
         }
     }
 
@@ -197,7 +207,7 @@ impl State {
         let leases =
             leases.map(|(id, lease)| (Table::Lease, lease_row(id), encode_lease(lease.terms)));
         rows.extend(leases);
-        rows.extend(self.sessions.rows());
+        rows.extend(self.sessions.lock().rows());
         rows
     }
 
@@ -289,8 +299,9 @@ impl State {
             live_keys: keys.index.live_keys(),
             live_bytes: keys.index.bytes(),
             lease_bytes: keys.leases.count() * LEASE_BYTES,
-            requests: self.sessions.counts(),
+            requests: self.sessions.lock().counts(),
+            sessions: self.sessions.clone(),
         };
-        View { parts: Arc::new(parts), caller: None }
+        View::of(Arc::new(parts))
     }
 }

@@ -1,10 +1,11 @@
 //! An immutable snapshot of everything applied up to one entry. Every read uses one; a clone is cheap.
 //!
 //! Physical compaction waits for Views that are older than the compaction mark, so keep a View only while it is in use.
-//! Leases are not part of the snapshot: copying a million of them for each View would stop everything, so they are read
-//! as they are now.
+//! Leases and sessions are not part of the snapshot: copying a million leases for each View would stop everything, so
+//! they are read as they are now.
 
-use std::cell::Cell;
+mod foresee;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
@@ -14,14 +15,15 @@ use crate::command::{AlarmKind, ClusterVersion, Membership, RangeQuery, Txn};
 use crate::event::{Event, EventKind, KeyValue};
 use crate::ids::{ChangeId, LeaseId, LogId, MemberId, Revision};
 use crate::lease::table::{LeaseInfo, LeaseTerms};
-use crate::limits::READ_KEYS_AHEAD;
+use crate::meter::Meter;
 use crate::mvcc::encoded::Encoded;
-use crate::mvcc::range::{Count, Reader};
+use crate::mvcc::range::Count;
+use crate::mvcc::read::Reader;
 use crate::mvcc::record::Record;
 use crate::mvcc::{Shared, hash, txn};
 use crate::outcome::{EncodedKvs, EncodedRange, Fatal, RangeAnswer, Rejection, TxnAnswer};
 use crate::pieces::KvPieces;
-use crate::sessions::RequestCounts;
+use crate::sessions::{RequestCounts, SharedSessions};
 use crate::tables::{Members, Tables};
 
 pub use crate::mvcc::hash::KvHash;
@@ -56,7 +58,9 @@ pub(crate) struct Mark {
 pub struct View {
     pub(crate) parts: Arc<ViewParts>,
     /// See [`View::asked_by`].
-    pub(crate) caller: Option<Weak<()>>,
+    caller: Option<Weak<()>>,
+    /// See [`View::metered`].
+    meter: Option<Arc<Meter>>,
 }
 
 #[derive(Debug)]
@@ -72,9 +76,20 @@ pub(crate) struct ViewParts {
     pub(crate) live_bytes: u64,
     pub(crate) lease_bytes: u64,
     pub(crate) requests: RequestCounts,
+    pub(crate) sessions: SharedSessions,
 }
 
 impl View {
+    pub(crate) fn of(parts: Arc<ViewParts>) -> Self {
+        Self { parts, caller: None, meter: None }
+    }
+
+    /// The same View, but the meter counts its reads of keys, and stops them with a [`ReadError::Miss`] at its limit.
+    pub fn metered(mut self, meter: &Arc<Meter>) -> Self {
+        self.meter = Some(Arc::clone(meter));
+        self
+    }
+
     /// The same View, but long reads from it stop with a [`ReadError::Miss`] once `caller` is dropped.
     pub fn asked_by(mut self, caller: &Arc<()>) -> Self {
         self.caller = Some(Arc::downgrade(caller));
@@ -119,7 +134,9 @@ impl View {
         Ok(self.reader(access).range_encoded(query)?.map(|found| EncodedRange {
             kvs: match found.kvs {
                 Encoded::Whole(kvs) => EncodedKvs::Whole(kvs),
-                Encoded::Large(keys) => EncodedKvs::InPieces(KvPieces::new(self, keys)),
+                Encoded::Large(keys) => {
+                    EncodedKvs::InPieces(Box::new(KvPieces::new(self, query, keys)))
+                }
             },
             more: found.more,
             count: found.count,
@@ -144,12 +161,10 @@ impl View {
         access: Access,
     ) -> Result<Result<TxnAnswer, Rejection>, ReadError> {
         let reader = self.reader(access);
-        let path = txn::decide(&reader, txn)?;
-        if let Err(rejection) = txn::check(&reader, txn, &path) {
-            return Ok(Err(rejection));
+        match txn::plan(&reader, txn)? {
+            Ok(plan) => Ok(Ok(txn::read(&reader, &plan)?)),
+            Err(rejection) => Ok(Err(rejection)),
         }
-        let answer = txn::read(&reader, txn, &path)?;
-        Ok(answer.map(|answer| TxnAnswer { revision: self.revision(), ..answer }))
     }
 
     /// Hashes history like etcd's HashKV; zero means the latest revision.
@@ -324,14 +339,9 @@ impl View {
     }
 
     pub(crate) fn reader(&self, access: Access) -> Reader<'_> {
-        Reader {
-            shared: &self.parts.shared,
-            revision: self.revision(),
-            compacted: self.compacted(),
-            access,
-            caller: self.caller.as_ref(),
-            ahead: Cell::new(READ_KEYS_AHEAD),
-        }
+        let mut reader = Reader::new(&self.parts.shared, self.revision(), self.compacted(), access);
+        (reader.caller, reader.meter) = (self.caller.as_ref(), self.meter.as_deref());
+        reader
     }
 
     /// The event of a record, or `None` if it is compacted. At the mark itself only the newest change of each key is

@@ -6,6 +6,7 @@
 mod apply;
 pub mod audit;
 pub mod bootstrap;
+pub mod budget;
 mod caller;
 pub mod fatal;
 pub mod fence;

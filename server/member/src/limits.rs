@@ -54,6 +54,9 @@ pub const CHECKPOINT_BYTES: u64 = 8 << 20;
 /// is slower than the clients does not fill the memory.
 pub const UNSEALED_BYTES_MAX: u64 = 2 * CHECKPOINT_BYTES;
 
+/// Bytes of such changes at which applying waits even within a batch: a few small entries can delete or copy much.
+pub(crate) const UNSEALED_BYTES_WITHIN_BATCH_MAX: u64 = 4 * UNSEALED_BYTES_MAX;
+
 /// Bytes of such changes from which the checkpoint in flight makes no more pauses. Its pauses keep writes quick, but
 /// beyond [`UNSEALED_BYTES_MAX`] they would stop them.
 pub(crate) const UNSEALED_BYTES_URGENT: u64 = CHECKPOINT_BYTES + CHECKPOINT_BYTES / 4;
@@ -188,12 +191,50 @@ pub(crate) const TAKING_GRACE: Duration = Duration::from_secs(60);
 /// Bytes of one piece of a snapshot's stream.
 pub const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
 
-/// Bytes of one piece of a large answer. Each answer takes memory for about three.
-pub(crate) const PIECE_BYTES: usize = 256 << 10;
+/// Bytes of a request or an answer that no budget counts: its call takes more than that anyway.
+pub(crate) const UNCOUNTED_BYTES: u64 = 4 << 10;
 
-/// Answers of more than 1 MiB that are sent at a time. Further ones wait as long as a write may take, and are then
-/// refused with `etcdserver: too many requests`.
-pub(crate) const LARGE_ANSWERS_MAX: usize = 256;
+/// Bytes up to which a share of a budget is small. Up to 1 MiB it is medium, and beyond that large.
+pub(crate) const SMALL_SHARE_BYTES: u64 = 64 << 10;
+
+/// Bytes of all small shares, in each budget that has classes. Further requests wait, and after the request timeout they
+/// get `etcdserver: too many requests`; the same holds for the next three limits.
+pub(crate) const SMALL_SHARES_BYTES: u64 = 16 << 20;
+
+/// Bytes of all medium shares.
+pub(crate) const MEDIUM_SHARES_BYTES: u64 = 32 << 20;
+
+/// Bytes of all large messages that are being received.
+pub(crate) const RECEIVED_BYTES: u64 = 32 << 20;
+
+/// Bytes of all large requests that are being served.
+pub(crate) const DECODED_BYTES: u64 = 96 << 20;
+
+/// Bytes that connections buffer for all requests that wait: a thousand large ones. Further ones are refused at once.
+pub(crate) const WAITING_BYTES: u64 = 128 << 20;
+
+/// Time after which a client that neither sends its request nor takes its answer loses its connection, if other requests
+/// wait for that memory.
+pub(crate) const STALL_GRACE: Duration = Duration::from_secs(5);
+
+/// Bytes of a message for which its client gets one second more than [`STALL_GRACE`].
+pub(crate) const STALL_BYTES_PER_SECOND: u64 = 1 << 20;
+
+/// The work up to which a request is brief: it runs without waiting for long ones.
+pub(crate) const BRIEF_WORK: u64 = 256 << 10;
+
+/// Bytes of memory up to which an answer is built before it has its share of the budget.
+pub(crate) const BRIEF_ANSWER_BYTES: u64 = 4 << 20;
+
+/// Lists of leases, or of a lease's keys, that are built at a time. Further ones wait.
+pub(crate) const LEASE_LISTS_MAX: usize = 2;
+
+/// Writes that all users without a role together may make at once on one member. Further ones get
+/// `etcdserver: too many requests`.
+pub(crate) const ROLELESS_WRITES_AT_ONCE: u32 = 100;
+
+/// Time after which they may make one more.
+pub(crate) const ROLELESS_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Bytes of applied events that wait for the hub; beyond that, watchers read from history.
 pub(crate) const FEED_BYTES_MAX: usize = 16 << 20;

@@ -23,7 +23,8 @@ use kvd_telemetry::metrics::Metrics;
 pub use self::access::Access;
 pub(crate) use self::access::host;
 use crate::service::layers::not_found;
-use crate::service::limits::GRPC_OVERHEAD_BYTES;
+use crate::service::limits::{GRPC_OVERHEAD_BYTES, txn_parts_max};
+use crate::service::request_message::Intake;
 
 /// The headers that Go's HTTP server sends with plain text.
 const PLAIN: [(HeaderName, &str); 2] =
@@ -43,13 +44,17 @@ pub fn router(
     access: Access,
     grpc: Option<Router>,
 ) -> Router {
-    let message_bytes_max = node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
+    let intake = Intake {
+        budgets: Arc::clone(&node.budgets),
+        bytes_max: node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES),
+        txn_parts_max: Some(txn_parts_max(node.limits.txn_ops_max)),
+    };
     let routes = shared_routes()
         .route("/version", get(version::answer).fallback(only_get))
         .route("/debug/vars", get(vars::answer).fallback(only_get))
         .with_state(Member { node, metrics });
     let routes = match grpc {
-        Some(grpc) => routes.merge(gateway::router(grpc, message_bytes_max)),
+        Some(grpc) => routes.merge(gateway::router(grpc, intake)),
         None => routes,
     };
     routes

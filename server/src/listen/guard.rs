@@ -99,7 +99,8 @@ impl Guard {
                 let refusing = self.refuse_stranger(certificate.as_ref(), from).await;
                 let common_name = certificate.map(|certificate| certificate.common_name);
                 let common_name = common_name.filter(|name| !name.is_empty());
-                return Some(Admitted { begun, client: Client { address, common_name }, refusing });
+                let client = Client { address, common_name, ..Client::default() };
+                return Some(Admitted { begun, client, refusing });
             }
             Err(refused) => refused,
         };

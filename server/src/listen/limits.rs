@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-/// Bytes and header lines of an HTTP/1.1 request before its body; the number of bytes is etcd's.
-pub(crate) const HEAD_BYTES_MAX: usize = 1 << 20;
+/// Bytes and header lines of an HTTP/1.1 request before its body. Each connection may buffer that many bytes, and no
+/// budget counts them.
+pub(crate) const HEAD_BYTES_MAX: usize = 128 << 10;
 
 /// See [`HEAD_BYTES_MAX`].
 pub(crate) const HEADERS_MAX: usize = 1024;
 
-/// Bytes of a call's metadata; as in etcd.
-pub(crate) const METADATA_BYTES_MAX: u32 = 16 << 20;
+/// Bytes of a call's metadata; no budget counts them either.
+pub(crate) const METADATA_BYTES_MAX: u32 = 128 << 10;
 
 /// Calls of one connection that may be cancelled before anything was done for them. A client whose deadline has passed
 /// cancels all its calls at once; etcd has no such limit.
@@ -21,10 +22,15 @@ pub(crate) const DESCRIPTOR_RESERVE: u64 = 150;
 /// The most client connections if the process may have any number of descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 65_536;
 
-/// Bytes that a client may send on a connection ahead of what is read. The HTTP/2 library allows half of it for small
-/// frames that were not read yet, about 200 bytes each, and closes the connection beyond that. With its default of a
-/// megabyte, it closed connections of clients that began a few thousand writes at once.
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// Bytes that a client may send for one call ahead of what is read: what a request takes while it waits for its budget.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 128 << 10;
+
+/// The same for members, whose snapshots must fill lines with a long delay.
+pub(crate) const PEER_STREAM_WINDOW_BYTES: u32 = 1 << 20;
+
+/// The same for a whole connection. It is more than all waiting requests may buffer; otherwise they would keep the rest
+/// of admitted requests from arriving, and wait for these in vain.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
 
 /// Pause after a failed accept, so that a process without descriptors does not spin.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);

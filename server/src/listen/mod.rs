@@ -46,7 +46,7 @@ pub(crate) use self::threads::{ConnectionThreads, tick};
 use crate::listen::limits::{
     ACCEPT_BACKOFF, CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, DESCRIPTOR_RESERVE, DRAIN_DEADLINE,
     HEAD_BYTES_MAX, HEADERS_MAX, LAST_REQUEST_DEADLINE, LINGER_DEADLINE, METADATA_BYTES_MAX,
-    STREAMS_RESET_MAX,
+    PEER_STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES, STREAMS_RESET_MAX,
 };
 
 /// Why a URL cannot be listened on, in one line.
@@ -72,6 +72,8 @@ pub struct ConnectionLimits {
     pub connections_max: usize,
     /// Maximum number of concurrent requests per HTTP/2 connection.
     pub concurrent_streams_max: u32,
+    /// Bytes that the other side may send for one request ahead of what is read.
+    pub stream_window_bytes: u32,
     /// Time after which an idle HTTP/2 connection is pinged; `None` for never.
     pub keepalive_interval: Option<Duration>,
     /// Time after which a connection that does not answer a ping is closed.
@@ -93,6 +95,7 @@ impl ConnectionLimits {
         Self {
             connections_max: connections_max(),
             concurrent_streams_max,
+            stream_window_bytes: STREAM_WINDOW_BYTES,
             keepalive_interval,
             keepalive_timeout,
             age: Age::default(),
@@ -105,7 +108,11 @@ impl ConnectionLimits {
     pub fn of_peers() -> Self {
         let ping = Duration::from_secs(5);
         // Append streams never end by themselves, so waiting for them is useless.
-        Self { drain_deadline: Duration::ZERO, ..Self::new(u32::MAX, Some(ping), ping) }
+        Self {
+            drain_deadline: Duration::ZERO,
+            stream_window_bytes: PEER_STREAM_WINDOW_BYTES,
+            ..Self::new(u32::MAX, Some(ping), ping)
+        }
     }
 }
 
@@ -269,11 +276,22 @@ async fn connection(
     if refusing.is_some() {
         limits.age = Age { max: Some(LINGER_DEADLINE), grace: Some(LINGER_DEADLINE) };
     }
+    let (hangup, address) = (client.hangup.0.clone(), client.address);
     let services = Introducing { services: refusing.unwrap_or(services), client: Arc::new(client) };
-    let ended = match begun.speech() {
-        Speech::Http2 => http2(begun, services, &shutdown, &limits).await,
-        // The answer to anything else is that the request is malformed.
-        Speech::Http1 | Speech::Tls => http1(begun, services, &shutdown, limits.age).await,
+    let served = async {
+        match begun.speech() {
+            Speech::Http2 => http2(begun, services, &shutdown, &limits).await,
+            // The answer to anything else is that the request is malformed.
+            Speech::Http1 | Speech::Tls => http1(begun, services, &shutdown, limits.age).await,
+        }
+    };
+    let ended = tokio::select! {
+        biased;
+        ended = served => ended,
+        () = hangup.begun() => return tracing::warn!(
+            ?address,
+            "closed the connection of a client that stalls: other requests wait for the memory of its request or response"
+        ),
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "connection ended");
@@ -317,6 +335,7 @@ async fn http2(
                 .max_header_list_size(METADATA_BYTES_MAX)
                 .max_pending_accept_reset_streams(STREAMS_RESET_MAX)
                 .max_local_error_reset_streams(STREAMS_RESET_MAX)
+                .initial_stream_window_size(limits.stream_window_bytes)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .keep_alive_interval(limits.keepalive_interval)
                 .keep_alive_timeout(limits.keepalive_timeout)

@@ -183,6 +183,7 @@ fn member_config(
         avoids_leadership: config.avoids_leadership,
         limits: NodeLimits {
             request_bytes_max: config.request_bytes_max,
+            answer_bytes_max: config.response_bytes_max,
             txn_ops_max: config.txn_ops_max,
             quota_bytes: config.quota_bytes,
             clears_alarm: config.clears_alarm,

@@ -2,18 +2,23 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use kvd_core::command::{Command, Txn};
 use kvd_core::outcome::{Applied, Rejection, Response as Answer};
-use kvd_core::query::{EncodedKeys, ReadTxn};
+use kvd_core::query::{EncodedKeys, Keys, ReadTxn};
 use kvd_member::Caller;
+use kvd_member::budget::Share;
 use kvd_member::node::{Consistency, Node, RequestError};
 use kvd_proto::etcdserverpb as pb;
 use tonic::{Response, Status};
 
 use super::convert::{header, kv as convert};
 use super::range::Encoded;
-use super::range_stream::{self, RangeStream};
+use super::range_stream;
 use super::{request_id, status};
+
+/// An answer, and the share of the budget that covers its memory until it is sent.
+pub(super) type Counted<T> = Result<(Response<T>, Share), Status>;
 
 /// Serves KV.
 pub(crate) struct KvService {
@@ -41,10 +46,25 @@ impl KvService {
         let consistency = convert::consistency(request.serializable);
         self.node.admit_read(consistency).map_err(status::status)?;
         let query = convert::range_query(request).map_err(status::rejected)?;
-        let read = self.node.read(caller, consistency, EncodedKeys(query)).await;
-        let (range, revision) = read.map_err(status::status)?;
+        let read = self.node.read_counted(caller, consistency, EncodedKeys(query)).await;
+        let (range, revision, share) = read.map_err(status::status)?;
         // As in etcd, the header states the current revision, not the one that was read.
-        Ok(Encoded { header: header(self.node.header(), revision), range })
+        Ok(Encoded { header: header(self.node.header(), revision), range, share })
+    }
+
+    /// Reads a few keys for another service.
+    pub(super) async fn range_decoded(
+        &self,
+        caller: &Caller,
+        request: pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, Status> {
+        self.node.ranges.inc();
+        let consistency = convert::consistency(request.serializable);
+        let query = convert::range_query(request).map_err(status::rejected)?;
+        let read = self.node.read(caller, consistency, Keys(query)).await;
+        let (answer, revision) = read.map_err(status::status)?;
+        let header = header(self.node.header(), revision);
+        Ok(pb::RangeResponse { header, ..convert::range_response(answer) })
     }
 
     /// Reads keys in pieces.
@@ -52,7 +72,7 @@ impl KvService {
         &self,
         caller: Caller,
         request: pb::RangeRequest,
-    ) -> Result<RangeStream, Status> {
+    ) -> Result<Body, Status> {
         range_stream::open(Arc::clone(&self.node), caller, request)
     }
 
@@ -61,15 +81,18 @@ impl KvService {
         &self,
         caller: &Caller,
         request: pb::PutRequest,
-    ) -> Result<Response<pb::PutResponse>, Status> {
-        self.admit(caller, convert::put_cost(&request)).await?;
-        let put = convert::put(request).map_err(status::rejected)?;
-        let applied = self.write(caller, Command::Put(put)).await?;
+    ) -> Counted<pb::PutResponse> {
+        let put = self.admit(
+            caller,
+            convert::put_cost(&request),
+            convert::put(request).map(Command::Put),
+        );
+        let (applied, share) = self.write(caller, put.await?).await?;
         let header = self.written(&applied);
         match applied.outcome {
             Ok(Answer::Put(answer)) => {
                 let response = pb::PutResponse { header, ..convert::put_response(answer) };
-                Ok(request_id::answer(response, applied.repeated))
+                Ok((request_id::answer(response, applied.repeated), share))
             }
             _ => Err(status::wrong_answer()),
         }
@@ -80,15 +103,15 @@ impl KvService {
         &self,
         caller: &Caller,
         request: pb::DeleteRangeRequest,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    ) -> Counted<pb::DeleteRangeResponse> {
         let delete = convert::delete_range(request).map_err(status::rejected)?;
-        let applied = self.write(caller, Command::DeleteRange(delete)).await?;
+        let (applied, share) = self.write(caller, Command::DeleteRange(delete)).await?;
         let header = self.written(&applied);
         match applied.outcome {
             Ok(Answer::DeleteRange(answer)) => {
                 let response = convert::delete_response(answer);
                 let response = pb::DeleteRangeResponse { header, ..response };
-                Ok(request_id::answer(response, applied.repeated))
+                Ok((request_id::answer(response, applied.repeated), share))
             }
             _ => Err(status::wrong_answer()),
         }
@@ -99,15 +122,15 @@ impl KvService {
         &self,
         caller: &Caller,
         request: pb::TxnRequest,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
+    ) -> Counted<pb::TxnResponse> {
         let read_only = convert::is_read_only(&request);
-        self.admit(caller, convert::txn_cost(&request)).await?;
+        let cost_bytes = convert::txn_cost(&request);
         let consistency = convert::consistency(convert::is_serializable(&request));
         let txn = convert::txn(request, self.node.limits.txn_ops_max);
-        let txn = txn.map_err(status::rejected)?;
         if read_only {
-            self.read_txn(caller, consistency, txn).await
+            self.read_txn(caller, consistency, txn.map_err(status::rejected)?).await
         } else {
+            let txn = self.admit(caller, cost_bytes, txn.map(Command::Txn)).await?;
             self.write_txn(caller, txn).await
         }
     }
@@ -117,7 +140,7 @@ impl KvService {
         &self,
         caller: &Caller,
         request: pb::CompactionRequest,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
+    ) -> Counted<pb::CompactionResponse> {
         let physical = request.physical;
         let proposed = self.node.write(caller, Command::Compact(convert::compact(request))).await;
         let compacted =
@@ -130,7 +153,7 @@ impl KvService {
         let applied = proposed.map_err(status::status)?;
         let Ok(Answer::Compact) = applied.outcome else { return Err(status::wrong_answer()) };
         let response = pb::CompactionResponse { header: self.written(&applied) };
-        Ok(request_id::answer(response, applied.repeated))
+        Ok((request_id::answer(response, applied.repeated), Share::default()))
     }
 
     /// Answers a transaction that cannot write. It needs no log entry.
@@ -139,37 +162,39 @@ impl KvService {
         caller: &Caller,
         consistency: Consistency,
         txn: Txn,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
-        let read = self.node.read(caller, consistency, ReadTxn(txn)).await;
-        let (answer, _revision) = read.map_err(status::status)?;
+    ) -> Counted<pb::TxnResponse> {
+        let read = self.node.read_counted(caller, consistency, ReadTxn(txn)).await;
+        let (answer, _revision, share) = read.map_err(status::status)?;
         let header = header(self.node.header(), answer.revision);
-        Ok(Response::new(pb::TxnResponse { header, ..convert::txn_response(answer) }))
+        Ok((Response::new(pb::TxnResponse { header, ..convert::txn_response(answer) }), share))
     }
 
     /// Runs a transaction through the log.
-    async fn write_txn(
-        &self,
-        caller: &Caller,
-        txn: Txn,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
-        let applied = self.write(caller, Command::Txn(txn)).await?;
+    async fn write_txn(&self, caller: &Caller, txn: Command) -> Counted<pb::TxnResponse> {
+        let (applied, share) = self.write(caller, txn).await?;
         let header = self.written(&applied);
         match applied.outcome {
             Ok(Answer::Txn(answer)) => {
                 let response = pb::TxnResponse { header, ..convert::txn_response(answer) };
-                Ok(request_id::answer(response, applied.repeated))
+                Ok((request_id::answer(response, applied.repeated), share))
             }
             _ => Err(status::wrong_answer()),
         }
     }
 
-    async fn write(&self, caller: &Caller, command: Command) -> Result<Applied, Status> {
-        self.node.write(caller, command).await.map_err(status::status)
+    async fn write(&self, caller: &Caller, command: Command) -> Result<(Applied, Share), Status> {
+        self.node.write_counted(caller, command).await.map_err(status::status)
     }
 
-    /// Checks the quota. As in etcd, this comes before all other checks of a request.
-    async fn admit(&self, caller: &Caller, cost_bytes: u64) -> Result<(), Status> {
-        self.node.admit(caller, cost_bytes).await.map_err(status::status)
+    /// Checks the quota. As in etcd, its error comes before all others of a request.
+    async fn admit(
+        &self,
+        caller: &Caller,
+        cost_bytes: u64,
+        command: Result<Command, Rejection>,
+    ) -> Result<Command, Status> {
+        self.node.admit(caller, cost_bytes, command.as_ref().ok()).await.map_err(status::status)?;
+        command.map_err(status::rejected)
     }
 
     /// The header of a write's answer. It states the write's revision, or the current one if the write changed nothing.

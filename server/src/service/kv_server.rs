@@ -10,10 +10,10 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use kvd_core::outcome::Rejection;
 use kvd_member::Caller;
-use kvd_proto::{Codec, etcdserverpb as pb};
+use kvd_member::budget::Share;
+use kvd_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{Codec as _, EncodeBody};
 
 use super::convert::kv::is_read_only;
 use super::kv::KvService;
@@ -34,7 +34,7 @@ pub(super) async fn answer(
     match method {
         "Range" => {
             let keys = kv.range(&caller, decode(message)?).await?;
-            Ok(respond(HeaderMap::new(), keys.into_body(kv.node()).await?))
+            Ok(respond(HeaderMap::new(), keys.into_body(kv.node(), &caller).await?))
         }
         "Put" => {
             caller.request_id = request_id::of(headers)?;
@@ -56,12 +56,7 @@ pub(super) async fn answer(
             // Boxed, so that the future of each call stays small.
             Box::pin(kv.compact(&caller, decode(message)?)).await.and_then(encode)
         }
-        "RangeStream" => {
-            let pieces = kv.range_stream(caller, decode(message)?)?;
-            let encoder = Codec::<pb::RangeStreamResponse, ()>::default().encoder();
-            let body = EncodeBody::new_server(encoder, pieces, None, Default::default(), None);
-            Ok(respond(HeaderMap::new(), Body::new(body)))
-        }
+        "RangeStream" => Ok(respond(HeaderMap::new(), kv.range_stream(caller, decode(message)?)?)),
         _ => Err(Status::unimplemented(format!("unknown method {method} for service {NAME}"))),
     }
 }
@@ -70,11 +65,11 @@ fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn encode(answer: tonic::Response<impl Message>) -> Result<Response, Status> {
+fn encode((answer, share): (tonic::Response<impl Message>, Share)) -> Result<Response, Status> {
     let (metadata, message, _extensions) = answer.into_parts();
     let too_large = || status::rejected(Rejection::AnswerTooLarge);
     let body = OneMessage::of(&message).ok_or_else(too_large)?;
-    Ok(respond(metadata.into_headers(), Body::new(body)))
+    Ok(respond(metadata.into_headers(), Body::new(body.counted(share))))
 }
 
 fn respond(mut headers: HeaderMap, body: Body) -> Response {

@@ -1,14 +1,14 @@
 //! Steps before and after the handler of every gRPC call: unknown methods, checks of the metadata, the caller's
-//! deadline, metrics, and gRPC's usual error for messages that are too large.
+//! deadline, and metrics.
 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt as _;
 use http::{HeaderMap, Method, StatusCode, Version, header};
 use kvd_core::auth::Need;
 use kvd_member::node::{Needs, Node};
@@ -16,16 +16,16 @@ use kvd_member::{Caller, Client, audit};
 use kvd_telemetry::metrics::{GrpcMethod, MethodFigures, Metrics};
 use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
-use tonic::{Code, Status};
-use tower::ServiceExt as _;
+use tonic::Status;
 
 use super::kv::KvService;
-use super::limits::LASTING_CALL_BYTES;
+use super::limits::{LASTING_CALL_BYTES, txn_parts_max};
 use super::methods::{self, Right, Unknown};
 use super::observe::{Call, count_received, observe};
 use super::recipe::plain;
+use super::request_message::{Incoming, Intake};
 use super::retained::{Retained, Share};
-use super::{caller, deadline, kv_server, messages, request_message, status};
+use super::{caller, deadline, generated, kv_server, status};
 use crate::credentials::Credentials;
 use crate::listen::Services;
 
@@ -90,7 +90,8 @@ impl Calls {
             Ok((caller, share)) => {
                 call.share = share;
                 let until = caller.deadline;
-                let answer = pin!(self.serve(method, &call.figures, caller, request));
+                let answer = self.serve(method, &call.figures, caller, request);
+                let answer = pin!(answer.map(|answer| answer.unwrap_or_else(refusal)));
                 let response = deadline::within(until, answer).await;
                 match until.filter(|_| method.kind != "unary") {
                     Some(deadline) => deadline::end_at(deadline, response),
@@ -160,23 +161,23 @@ impl Calls {
         figures: &Arc<MethodFigures>,
         caller: Caller,
         request: Request,
-    ) -> Response {
+    ) -> Result<Response, Status> {
         let (mut head, body) = request.into_parts();
         let body = count_received(body, Arc::clone(&self.metrics), Arc::clone(figures));
-        if method.service != kv_server::NAME {
-            head.extensions.insert(caller);
-            head.extensions.insert(Arc::clone(&self.credentials));
-            let request = Request::from_parts(head, Body::new(body));
-            let Ok(response) = self.services.clone().oneshot(request).await;
-            return etcds_wording(response);
-        }
-        let answer = match request_message::read(&head.headers, body, self.received_max).await {
-            Ok(message) => {
-                kv_server::answer(&self.kv, method.name, caller, &head.headers, message).await
-            }
-            Err(refused) => Err(refused),
+        let (budgets, ops_max) = (&self.node.budgets, self.node.limits.txn_ops_max);
+        let intake = Intake {
+            budgets: Arc::clone(budgets),
+            bytes_max: self.received_max,
+            txn_parts_max: (method.name == "Txn").then(|| txn_parts_max(ops_max)),
         };
-        answer.unwrap_or_else(refusal)
+        let incoming = Incoming::new(intake, caller.client.clone(), &head.headers, body)?;
+        if method.service != kv_server::NAME {
+            head.extensions.insert(Arc::clone(&self.credentials));
+            let answer = generated::answer(&self.services, budgets, method, caller, head, incoming);
+            return Box::pin(answer).await;
+        }
+        let (message, _share) = incoming.only().await?;
+        kv_server::answer(&self.kv, method.name, caller, &head.headers, message).await
     }
 }
 
@@ -244,29 +245,10 @@ fn refusal(status: Status) -> Response {
     status.into_http()
 }
 
-/// Replaces tonic's error for a message above the size limit with that of gRPC in Go, which etcd's clients know.
-fn etcds_wording(response: Response) -> Response {
-    match Status::from_header_map(response.headers()).as_ref().and_then(too_large) {
-        Some(status) => refusal(status),
-        None => response,
-    }
-}
-
-/// If a status is tonic's error for a message above the size limit, returns the error of gRPC in Go.
-pub(crate) fn too_large(status: &Status) -> Option<Status> {
-    if let Some(limit) = status.message().strip_prefix("Error decompressing: size limit, of ") {
-        return limit.split(' ').next().map(messages::too_large_uncompressed);
-    }
-    if status.code() != Code::OutOfRange {
-        return None;
-    }
-    let sizes = status.message().strip_prefix("Error, decoded message length too large: found ")?;
-    let (found, limit) = sizes.split_once(" bytes, the limit is: ")?;
-    Some(messages::too_large(found, limit.strip_suffix(" bytes")?))
-}
-
 #[cfg(test)]
 mod tests {
+    use axum::body::Body;
+
     use super::*;
 
     #[test]
@@ -278,21 +260,5 @@ mod tests {
         assert!(is_grpc(&request(Version::HTTP_2, "application/grpc+proto")));
         assert!(!is_grpc(&request(Version::HTTP_2, "application/json")));
         assert!(!is_grpc(&request(Version::HTTP_11, "application/grpc")));
-    }
-
-    /// The input is tonic's text. Clients must get the text of gRPC in Go.
-    #[test]
-    fn too_large_messages_are_refused_in_gos_words() {
-        let tonics = Status::out_of_range(
-            "Error, decoded message length too large: found 2097153 bytes, the limit is: 2097152 bytes",
-        );
-        let status = too_large(&tonics).unwrap();
-        assert_eq!(status.code(), Code::ResourceExhausted);
-        assert_eq!(
-            status.message(),
-            "grpc: received message larger than max (2097153 vs. 2097152)"
-        );
-        let other = Status::out_of_range("etcdserver: mvcc: required revision has been compacted");
-        assert!(too_large(&other).is_none());
     }
 }

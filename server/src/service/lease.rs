@@ -54,13 +54,13 @@ impl Lease for LeaseService {
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let caller = caller::of_write(&request)?;
         let request = request.into_inner();
-        let admitted = self.node.admit(&caller, GRANT_COST_BYTES).await;
-        admitted.map_err(status::status)?;
         let limits = &self.node.limits;
         let least_seconds = ttl_seconds_min(limits.election_ms, limits.heartbeat_ms);
         let grant =
             LeaseGrant { id: self.id(request.id), ttl_seconds: request.ttl.max(least_seconds) };
-        let granted = self.node.write(&caller, Command::LeaseGrant(grant)).await;
+        let grant = Command::LeaseGrant(grant);
+        self.node.admit(&caller, GRANT_COST_BYTES, Some(&grant)).await.map_err(status::status)?;
+        let granted = self.node.write(&caller, grant).await;
         let applied = granted.map_err(status::status)?;
         let header = header(self.node.header(), applied.revision);
         match applied.outcome {

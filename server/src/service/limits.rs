@@ -21,3 +21,21 @@ pub(crate) const LEASE_RENEWALS_PER_STREAM: usize = 256;
 /// Bytes that a stream, or a call that waits for a lock, counts besides its metadata; an idle watch stream takes that
 /// much. See `retained` for the limit.
 pub(crate) const LASTING_CALL_BYTES: usize = 24 << 10;
+
+/// Bytes up to which a message is received, or unpacked, before it has a share of the budget: one frame of HTTP/2.
+pub(crate) const SMALL_MESSAGE_BYTES: usize = 16 << 10;
+
+/// Copies of a request that are in memory until it is answered: as received, as proposal, and on the way to the leader.
+pub(crate) const MESSAGE_COPIES: u64 = 3;
+
+/// Bytes of memory for one comparison or operation of a transaction, as message and as command.
+pub(crate) const TXN_PART_BYTES: u64 = 512;
+
+/// Comparisons and operations of a transaction at all depths together, unless `--max-txn-ops` allows more at one level.
+/// etcd limits each level alone. Beyond it, the transaction has too many operations.
+const TXN_PARTS_MAX: usize = 32_768;
+
+/// See [`TXN_PARTS_MAX`].
+pub(crate) fn txn_parts_max(txn_ops_max: usize) -> usize {
+    TXN_PARTS_MAX.max(txn_ops_max.saturating_mul(3))
+}

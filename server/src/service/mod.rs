@@ -15,6 +15,7 @@ mod downgrade;
 mod election;
 pub(crate) mod entrance;
 mod frames;
+mod generated;
 mod health;
 mod kv;
 mod kv_server;
@@ -31,10 +32,11 @@ mod range;
 mod range_stream;
 mod recipe;
 mod request_id;
-mod request_message;
+pub mod request_message;
 mod retained;
 mod sessions;
 pub(crate) mod status;
+mod txn_parts;
 mod watch;
 pub(crate) mod watch_server;
 
@@ -56,7 +58,6 @@ use kvd_proto::session::sessions_server::SessionsServer;
 use kvd_proto::v3electionpb::election_server::ElectionServer;
 use kvd_proto::v3lockpb::lock_server::LockServer;
 use kvd_telemetry::metrics::Metrics;
-use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 
 use self::auth::AuthService;
@@ -79,9 +80,6 @@ use crate::credentials::Credentials;
 use crate::listen::Services;
 use crate::service::limits::GRPC_OVERHEAD_BYTES;
 use crate::times::Times;
-
-/// The compression that clients may use for their requests.
-pub(super) const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 
 /// Changes the seed for locks and elections, so that they draw other lease ids than the Lease service.
 const RECIPES: u64 = 1 << 63;
@@ -113,17 +111,18 @@ pub fn services(
     let sessions = SessionsServer::new(SessionsService::new(Arc::clone(&node)));
     let members = MembersServer::new(MembersService::new(Arc::clone(&node), times));
     let health = HealthServer::new(HealthService::new(Arc::clone(&node), shutdown));
+    // `generated` checks the size of messages. These limits only replace tonic's own, which can be lower.
     let services = Routes::default()
         .add_service(WatchServer::new(watch, received_max))
-        .add_service(lease.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(auth.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(cluster.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(maintenance.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(lock.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(election.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(sessions.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(members.max_decoding_message_size(received_max).accept_compressed(GZIP))
-        .add_service(health.max_decoding_message_size(received_max).accept_compressed(GZIP))
+        .add_service(lease.max_decoding_message_size(received_max))
+        .add_service(auth.max_decoding_message_size(received_max))
+        .add_service(cluster.max_decoding_message_size(received_max))
+        .add_service(maintenance.max_decoding_message_size(received_max))
+        .add_service(lock.max_decoding_message_size(received_max))
+        .add_service(election.max_decoding_message_size(received_max))
+        .add_service(sessions.max_decoding_message_size(received_max))
+        .add_service(members.max_decoding_message_size(received_max))
+        .add_service(health.max_decoding_message_size(received_max))
         .into_axum_router();
     let nothing = Router::new().fallback(layers::not_found);
     let retained = Retained::of_process();

@@ -64,7 +64,7 @@ pub(super) fn count_received(
     body: Body,
     metrics: Arc<Metrics>,
     figures: Arc<MethodFigures>,
-) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Send {
+) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Send + Unpin {
     let mut messages = Messages::default();
     body.map_frame(move |frame| {
         if let Some(data) = frame.data_ref() {

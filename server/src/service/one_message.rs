@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use kvd_member::budget::Share;
 use kvd_member::node::RequestError;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -27,12 +28,12 @@ pub(super) struct OneMessage {
 impl OneMessage {
     /// Encodes a message; `None` if it has 4 GiB or more.
     pub(super) fn of(message: &impl Message) -> Option<Self> {
-        let length = message.encoded_len();
-        let prefix = prefix(u32::try_from(length).ok()?.into());
-        let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-        bytes.extend_from_slice(&prefix);
-        message.encode_raw(&mut bytes);
-        Some(Self { message: Some(bytes.into()), ended: false })
+        Some(Self { message: Some(encode(message)?), ended: false })
+    }
+
+    /// Keeps the share until the message is sent.
+    pub(super) fn counted(self, share: Share) -> Self {
+        Self { message: self.message.map(|message| share.attach(message)), ..self }
     }
 
     /// Puts a message together. `middle` has `room` free bytes, followed by encoded fields; `before` and `behind` are
@@ -57,6 +58,16 @@ impl OneMessage {
         };
         Self { message: Some(Bytes::from(middle).slice(start..)), ended: false }
     }
+}
+
+/// A message with its prefix; `None` if it has 4 GiB or more.
+pub(super) fn encode(message: &impl Message) -> Option<Bytes> {
+    let length = message.encoded_len();
+    let prefix = prefix(u32::try_from(length).ok()?.into());
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.extend_from_slice(&prefix);
+    message.encode_raw(&mut bytes);
+    Some(bytes.into())
 }
 
 /// A message whose middle is `bytes` long and arrives in pieces. After an error, the stream ends without a status.

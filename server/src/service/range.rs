@@ -2,11 +2,11 @@
 //! while it is sent.
 
 use axum::body::Body;
-use bytes::{Bytes, BytesMut};
 use kvd_core::outcome::{EncodedKvs, EncodedRange};
+use kvd_member::Caller;
+use kvd_member::budget::Share;
 use kvd_member::node::Node;
 use kvd_proto::etcdserverpb as pb;
-use prost::Message as _;
 use tonic::Status;
 
 use super::one_message::{self, OneMessage};
@@ -16,40 +16,24 @@ use super::status;
 pub(super) struct Encoded {
     pub(super) header: Option<pb::ResponseHeader>,
     pub(super) range: EncodedRange,
+    pub(super) share: Share,
 }
 
 impl Encoded {
-    /// The answer with decoded keys.
-    pub(super) async fn into_message(self, node: &Node) -> Result<pb::RangeResponse, Status> {
-        let Self { header, range: EncodedRange { kvs, more, count } } = self;
-        let kvs = match kvs {
-            EncodedKvs::Whole(kvs) => Bytes::from(kvs).slice(EncodedKvs::ROOM..),
-            EncodedKvs::InPieces(keys) => {
-                let mut kvs = BytesMut::new();
-                let mut pieces = node.read_pieces(keys).await.map_err(status::status)?;
-                while let Some(piece) = pieces.recv().await {
-                    kvs.extend_from_slice(&piece.map_err(status::status)?);
-                }
-                kvs.freeze()
-            }
-        };
-        let kvs = pb::RangeResponse::decode(kvs);
-        let kvs = kvs.map_err(|error| Status::internal(error.to_string()))?.kvs;
-        Ok(pb::RangeResponse { header, kvs, more, count })
-    }
-
     /// The answer as one message, with its fields in the order of their numbers.
-    pub(super) async fn into_body(self, node: &Node) -> Result<Body, Status> {
-        let Self { header, range: EncodedRange { kvs, more, count } } = self;
+    pub(super) async fn into_body(self, node: &Node, caller: &Caller) -> Result<Body, Status> {
+        let Self { header, range: EncodedRange { kvs, more, count }, share } = self;
         let before = pb::RangeResponse { header, ..pb::RangeResponse::default() };
         let behind = pb::RangeResponse { more, count, ..pb::RangeResponse::default() };
         match kvs {
-            EncodedKvs::Whole(kvs) => {
-                Ok(Body::new(OneMessage::around(kvs, EncodedKvs::ROOM, &before, &behind)))
-            }
+            EncodedKvs::Whole(kvs) => Ok(Body::new(
+                OneMessage::around(kvs, EncodedKvs::ROOM, &before, &behind).counted(share),
+            )),
             EncodedKvs::InPieces(keys) => {
                 let bytes = keys.left_bytes();
-                let pieces = Box::pin(node.read_pieces(keys)).await.map_err(status::status)?;
+                let pieces = Box::pin(node.read_pieces(caller, *keys, share))
+                    .await
+                    .map_err(status::status)?;
                 Ok(one_message::in_pieces(pieces, bytes, &before, &behind))
             }
         }

@@ -3,36 +3,38 @@
 //! Together, the pieces are the answer of Range. Only the last one has the header, `more` and `count`. Only the first
 //! one needs the leader. If the revision is compacted meanwhile, the stream ends with that error.
 
-use std::pin::Pin;
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use axum::body::Body;
 use bytes::Bytes;
-use futures_util::future::maybe_done;
-use futures_util::{FutureExt as _, Stream, stream};
+use futures_util::StreamExt as _;
+use http::HeaderMap;
+use http_body::Frame;
+use http_body_util::StreamBody;
 use kvd_core::command::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
 use kvd_core::ids::Revision;
+use kvd_core::outcome::Rejection;
 use kvd_core::query::{Keys, MoreKeys};
 use kvd_core::range::{KeyRange, key_after};
 use kvd_member::Caller;
-use kvd_member::node::{Consistency, Node};
+use kvd_member::node::{Consistency, Node, RequestError};
 use kvd_proto::etcdserverpb as pb;
 use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::convert::{header, kv as convert};
-use super::status;
+use super::{one_message, status};
 use crate::service::limits::{STREAM_KEYS_FIRST, STREAM_KEYS_MAX};
-
-/// The pieces of one range.
-pub(crate) type RangeStream =
-    Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
 /// Checks a request and answers it piece by piece.
 pub(super) fn open(
     node: Arc<Node>,
     caller: Caller,
     request: pb::RangeRequest,
-) -> Result<RangeStream, Status> {
+) -> Result<Body, Status> {
     let consistency = convert::consistency(request.serializable);
     node.admit_read(consistency).map_err(status::status)?;
     let query = convert::range_query(request).map_err(status::rejected)?;
@@ -55,23 +57,48 @@ pub(super) fn open(
         keys: STREAM_KEYS_FIRST,
         pinned: None,
     };
-    let first = Box::pin(maybe_done(piece(Arc::clone(&node), caller.clone(), first)));
-    let pieces = stream::try_unfold(Some(first), move |reading| {
-        let (node, caller) = (Arc::clone(&node), caller.clone());
-        async move {
-            let Some(mut reading) = reading else { return Ok(None) };
-            reading.as_mut().await;
-            let (piece, rest) = reading.as_mut().take_output().transpose()?.unzip();
-            let next = rest.flatten().map(|cursor| {
-                let mut next = Box::pin(maybe_done(self::piece(Arc::clone(&node), caller, cursor)));
-                // Start to read the next piece while this one is being sent.
-                let _begun = next.as_mut().now_or_never();
-                next
-            });
-            Ok(piece.map(|piece| (piece, next)))
-        }
+    let (frames, body) = mpsc::channel(1);
+    // A task reads the next piece while this one is being sent. Unlike a body, it also runs while the client takes
+    // nothing, so it never keeps its place in the queue of a budget.
+    tokio::spawn(async move {
+        let ended = tokio::select! {
+            biased;
+            () = frames.closed() => return,
+            ended = send(&node, &caller, first, &frames) => ended,
+        };
+        let mut trailers = HeaderMap::new();
+        // Only a status with invalid metadata fails, and ours have none.
+        let _valid =
+            ended.map_or_else(status::status, |()| Status::ok("")).add_header(&mut trailers);
+        let _client_gone = frames.send(Frame::trailers(trailers)).await;
     });
-    Ok(Box::pin(pieces))
+    Ok(Body::new(StreamBody::new(ReceiverStream::new(body).map(Ok::<_, Infallible>))))
+}
+
+/// Sends all pieces.
+async fn send(
+    node: &Node,
+    caller: &Caller,
+    first: Cursor,
+    frames: &mpsc::Sender<Frame<Bytes>>,
+) -> Result<(), RequestError> {
+    let mut next = Some(first);
+    while let Some(cursor) = next
+        && let Ok(place) = frames.reserve().await
+    {
+        next = match piece(node, caller, &cursor).await {
+            // The keys before these were much smaller.
+            Err(RequestError::Rejected(Rejection::AnswerTooLarge)) if cursor.keys > 1 => {
+                Some(Cursor { keys: cursor.keys.div_ceil(16), ..cursor })
+            }
+            read => {
+                let (piece, rest) = read?;
+                place.send(Frame::data(piece));
+                rest
+            }
+        };
+    }
+    Ok(())
 }
 
 /// Where the next piece begins.
@@ -99,18 +126,19 @@ struct Pinned {
 
 /// Reads one piece. Also returns where the next piece begins, if there is one.
 async fn piece(
-    node: Arc<Node>,
-    caller: Caller,
-    cursor: Cursor,
-) -> Result<(pb::RangeStreamResponse, Option<Cursor>), Status> {
-    let Cursor { query, consistency, keys, pinned } = cursor;
+    node: &Node,
+    caller: &Caller,
+    cursor: &Cursor,
+) -> Result<(Bytes, Option<Cursor>), RequestError> {
+    let Cursor { consistency, keys, pinned, .. } = *cursor;
+    let query = cursor.query.clone();
     let limit = query.limit.map_or(keys, |left| left.min(keys));
     let asked = RangeQuery { limit: Some(limit), ..query.clone() };
     let read = match pinned {
-        None => node.read(&caller, consistency, Keys(asked)).await,
-        Some(_) => node.read(&caller, consistency, MoreKeys(asked)).await,
+        None => node.read_counted(caller, consistency, Keys(asked)).await,
+        Some(_) => node.read_counted(caller, consistency, MoreKeys(asked)).await,
     };
-    let (answer, revision) = read.map_err(status::status)?;
+    let (answer, revision, share) = read?;
     let before = pinned.unwrap_or(Pinned { revision, count: answer.count, sent: 0 });
     let read_keys = answer.kvs.len();
     let pinned = Pinned { sent: before.sent + i64::try_from(read_keys).unwrap_or(0), ..before };
@@ -130,19 +158,20 @@ async fn piece(
             let consistency = Consistency::Serializable;
             let next = Cursor { query, consistency, keys, pinned: Some(pinned) };
             let response = pb::RangeResponse { more: false, count: 0, ..response };
-            Ok((wrapped(response), Some(next)))
+            Ok((share.attach(encoded(response)?), Some(next)))
         }
         _ => {
             let header = header(node.header(), pinned.revision);
             let more = !query.count_only && pinned.sent < pinned.count;
             let response = pb::RangeResponse { header, more, count: pinned.count, ..response };
-            Ok((wrapped(response), None))
+            Ok((share.attach(encoded(response)?), None))
         }
     }
 }
 
-fn wrapped(response: pb::RangeResponse) -> pb::RangeStreamResponse {
-    pb::RangeStreamResponse { range_response: Some(response) }
+fn encoded(response: pb::RangeResponse) -> Result<Bytes, Rejection> {
+    let response = pb::RangeStreamResponse { range_response: Some(response) };
+    one_message::encode(&response).ok_or(Rejection::AnswerTooLarge)
 }
 
 /// The number of keys in the next piece: doubled after a small piece, halved after a large one.

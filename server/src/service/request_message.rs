@@ -1,41 +1,171 @@
-//! Reads the message of a call that has only one. Usually it arrives in one piece, and is then not copied.
+//! Reads the messages of a call, within the member's budgets. A message that arrives in one piece is not copied.
 
 use std::io::Read as _;
-use std::pin::pin;
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use flate2::read::GzDecoder;
+use flate2::read::MultiGzDecoder;
 use http::HeaderMap;
 use http_body::Body;
 use http_body_util::BodyExt as _;
+use kvd_core::outcome::Rejection;
+use kvd_member::Client;
+use kvd_member::budget::{Budgets, Share};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use super::limits::{MESSAGE_COPIES, SMALL_MESSAGE_BYTES, TXN_PART_BYTES};
 use super::messages::{self, PREFIX_BYTES};
+use super::{status, txn_parts};
+use crate::listen::limits::STREAM_WINDOW_BYTES;
 
-/// The message, uncompressed, once the client has ended its request. It may have up to `bytes_max` bytes, both before and
-/// after decompression.
-pub(super) async fn read(
-    headers: &HeaderMap,
-    body: impl Body<Data = Bytes, Error = axum::Error>,
-    bytes_max: usize,
-) -> Result<Bytes, Status> {
-    let may_be_gzip = names_gzip(headers)?;
-    let mut incoming = Incoming { body: pin!(body), unread: Bytes::new() };
-    let missing = || Status::internal("Missing request message.");
-    let mut prefix = incoming.take(PREFIX_BYTES).await?.ok_or_else(missing)?;
-    let (flag, length) = (prefix.get_u8(), prefix.get_u32() as usize);
-    if flag > u8::from(may_be_gzip) {
-        let reason = format!("grpc: compressed flag {flag} does not fit the call's grpc-encoding");
-        return Err(Status::internal(reason));
+/// The limits of the messages of one method.
+#[derive(Clone, Debug)]
+pub struct Intake {
+    /// The member's budgets.
+    pub budgets: Arc<Budgets>,
+    /// The most bytes of a message, both before and after decompression.
+    pub bytes_max: usize,
+    /// The most comparisons and operations, if the messages are transactions.
+    pub txn_parts_max: Option<usize>,
+}
+
+impl Intake {
+    /// The memory that a message takes until it is answered.
+    fn cost(&self, message: &[u8]) -> Result<u64, Status> {
+        let parts = self.txn_parts_max.map_or(Some(0), |max| txn_parts::count(message, max));
+        let parts = parts.ok_or_else(|| status::rejected(Rejection::TooManyOperations))?;
+        Ok(cost(message.len(), parts))
     }
-    if length > bytes_max {
-        return Err(messages::too_large(length, bytes_max));
+}
+
+fn cost(bytes: usize, txn_parts: usize) -> u64 {
+    MESSAGE_COPIES.saturating_mul(bytes as u64).saturating_add(TXN_PART_BYTES * txn_parts as u64)
+}
+
+/// The messages of a call, whose bytes may be cut anywhere.
+pub struct Incoming<B> {
+    intake: Intake,
+    client: Option<Arc<Client>>,
+    may_be_gzip: bool,
+    body: B,
+    /// The rest of the last piece.
+    unread: Bytes,
+}
+
+impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
+    /// Refuses a compression that is not supported.
+    pub fn new(
+        intake: Intake,
+        client: Option<Arc<Client>>,
+        headers: &HeaderMap,
+        body: B,
+    ) -> Result<Self, Status> {
+        Ok(Self { intake, client, may_be_gzip: names_gzip(headers)?, body, unread: Bytes::new() })
     }
-    let message = incoming.take(length).await?.ok_or_else(missing)?;
-    // A stream that is answered before its end would be reset.
-    while incoming.next().await?.is_some() {}
-    if flag == 0 { Ok(message) } else { decompress(&message, bytes_max) }
+
+    /// The message of a call that has only one, once the client has ended its request.
+    pub async fn only(mut self) -> Result<(Bytes, Share), Status> {
+        let missing = || Status::internal("Missing request message.");
+        let (is_packed, message, mut received) = self.receive().await?.ok_or_else(missing)?;
+        // A stream that is answered before its end would be reset.
+        while self.piece().await?.is_some() {}
+        received.wait_for(None, 0);
+        self.admit(is_packed, message).await
+    }
+
+    /// The next message of a stream; `None` at its end.
+    pub async fn next(&mut self) -> Result<Option<(Bytes, Share)>, Status> {
+        let Some((is_packed, message, mut received)) = self.receive().await? else {
+            return Ok(None);
+        };
+        received.wait_for(None, 0);
+        self.admit(is_packed, message).await.map(Some)
+    }
+
+    /// The next message as it was sent, and whether it is compressed.
+    async fn receive(&mut self) -> Result<Option<(bool, Bytes, Share)>, Status> {
+        let Some(mut prefix) = self.take(PREFIX_BYTES).await? else { return Ok(None) };
+        let (flag, length) = (prefix.get_u8(), prefix.get_u32() as usize);
+        if flag > u8::from(self.may_be_gzip) {
+            let reason =
+                format!("grpc: compressed flag {flag} does not fit the call's grpc-encoding");
+            return Err(Status::internal(reason));
+        }
+        if length > self.intake.bytes_max {
+            return Err(messages::too_large(length, self.intake.bytes_max));
+        }
+        let mut share = Share::default();
+        if length > SMALL_MESSAGE_BYTES.max(self.unread.len()) {
+            // Flow control holds the rest of the message back while it waits.
+            let (budgets, bytes) = (&self.intake.budgets, length as u64);
+            let admitted =
+                budgets.admit(&budgets.received, bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
+            share = admitted.await.map_err(status::unavailable)?;
+            share.wait_for(self.client.as_deref(), bytes);
+        }
+        let message = self.take(length).await?.ok_or_else(cut_short)?;
+        Ok(Some((flag == 1, message, share)))
+    }
+
+    /// Takes the memory for decoding a message, and returns it uncompressed.
+    async fn admit(&mut self, is_packed: bool, message: Bytes) -> Result<(Bytes, Share), Status> {
+        let Intake { budgets, bytes_max, txn_parts_max } = &self.intake;
+        let buffered = message.len().min(SMALL_MESSAGE_BYTES) as u64;
+        let take = async |bytes| {
+            budgets.admit(&budgets.decoded, bytes, buffered).await.map_err(status::unavailable)
+        };
+        let small = match is_packed {
+            false => Some(message.clone()),
+            true if message.len() > SMALL_MESSAGE_BYTES => None,
+            true => decompress(&message, SMALL_MESSAGE_BYTES.min(*bytes_max))?,
+        };
+        if let Some(message) = small {
+            let share = take(self.intake.cost(&message)?).await?;
+            return Ok((message, share));
+        }
+        // Nothing tells how large it will be.
+        let mut share = take(cost(*bytes_max, txn_parts_max.unwrap_or(0))).await?;
+        let message = Box::pin(budgets.long_step(|| decompress(&message, *bytes_max))).await?;
+        let message = message.ok_or_else(|| messages::too_large_uncompressed(bytes_max))?;
+        share.shrink(self.intake.cost(&message)?);
+        Ok((message, share))
+    }
+
+    /// The next `length` bytes; `None` if the request ends before the first of them.
+    async fn take(&mut self, length: usize) -> Result<Option<Bytes>, Status> {
+        let mut joined = BytesMut::new();
+        while joined.len() + self.unread.len() < length {
+            if !self.unread.is_empty() {
+                joined.reserve(length - joined.len());
+                joined.extend_from_slice(&self.unread);
+            }
+            // Even an empty slice keeps its piece in memory.
+            self.unread = Bytes::new();
+            match self.piece().await? {
+                Some(piece) => self.unread = piece,
+                None if joined.is_empty() => return Ok(None),
+                None => return Err(cut_short()),
+            }
+        }
+        let last = self.unread.split_to(length - joined.len());
+        if joined.is_empty() {
+            return Ok(Some(last));
+        }
+        joined.extend_from_slice(&last);
+        Ok(Some(joined.freeze()))
+    }
+
+    /// The next piece; `None` at the end of the request.
+    async fn piece(&mut self) -> Result<Option<Bytes>, Status> {
+        let frame = self.body.frame().await.transpose();
+        let frame = frame.map_err(|error| Status::from_error(error.into_inner()))?;
+        Ok(frame.and_then(|frame| frame.into_data().ok()))
+    }
+}
+
+fn cut_short() -> Status {
+    Status::internal("grpc: the request ends within a message")
 }
 
 /// Whether the headers announce compression. Any kind but gzip is refused.
@@ -54,126 +184,131 @@ fn names_gzip(headers: &HeaderMap) -> Result<bool, Status> {
     }
 }
 
-fn decompress(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
+/// Unpacks all members of a gzip stream; `None` if they have more than `bytes_max` bytes.
+fn decompress(compressed: &[u8], bytes_max: usize) -> Result<Option<Bytes>, Status> {
     let mut message = Vec::new();
-    let mut limited = GzDecoder::new(compressed).take((bytes_max as u64).saturating_add(1));
+    let mut limited = MultiGzDecoder::new(compressed).take((bytes_max as u64).saturating_add(1));
     match limited.read_to_end(&mut message) {
-        Ok(length) if length <= bytes_max => Ok(message.into()),
-        Ok(_) => Err(messages::too_large_uncompressed(bytes_max)),
+        Ok(length) => Ok((length <= bytes_max).then(|| message.into())),
         Err(error) => {
             Err(Status::internal(format!("grpc: failed to decompress the message: {error}")))
         }
     }
 }
 
-/// The bytes of a request, which may be cut anywhere.
-struct Incoming<B> {
-    body: B,
-    /// The rest of the last piece.
-    unread: Bytes,
-}
-
-impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
-    /// The next `length` bytes; `None` if the request ends before.
-    async fn take(&mut self, length: usize) -> Result<Option<Bytes>, Status> {
-        let mut joined = BytesMut::new();
-        while joined.len() + self.unread.len() < length {
-            if !self.unread.is_empty() {
-                joined.reserve(length - joined.len());
-                joined.extend_from_slice(&self.unread);
-            }
-            let Some(piece) = self.next().await? else { return Ok(None) };
-            self.unread = piece;
-        }
-        let last = self.unread.split_to(length - joined.len());
-        if joined.is_empty() {
-            return Ok(Some(last));
-        }
-        joined.extend_from_slice(&last);
-        Ok(Some(joined.freeze()))
-    }
-
-    /// The next piece; `None` at the end of the request.
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let frame = self.body.frame().await.transpose();
-        let frame = frame.map_err(|error| Status::from_error(error.into_inner()))?;
-        Ok(frame.and_then(|frame| frame.into_data().ok()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
+    use std::time::Duration;
 
-    use futures_util::{FutureExt as _, stream};
+    use futures_util::stream;
     use tonic::Code;
 
     use super::*;
 
-    const BYTES_MAX: usize = 100;
+    const BYTES_MAX: usize = 2 * SMALL_MESSAGE_BYTES;
 
     fn framed(flag: u8, message: &[u8]) -> Bytes {
         [&[flag], &messages::prefix(message.len() as u64)[1..], message].concat().into()
     }
 
-    fn gzip(message: &[u8]) -> Bytes {
-        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
-        encoder.write_all(message).unwrap();
-        framed(1, &encoder.finish().unwrap())
+    fn gzip(members: &[&[u8]]) -> Bytes {
+        let members = members.iter().flat_map(|member| {
+            let mut encoder =
+                flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+            encoder.write_all(member).unwrap();
+            encoder.finish().unwrap()
+        });
+        framed(1, &members.collect::<Vec<_>>())
     }
 
-    fn read_pieces(encoding: Option<&str>, pieces: Vec<Bytes>) -> Result<Bytes, Status> {
+    fn intake() -> Intake {
+        let budgets = Arc::new(Budgets::new(1 << 20, Duration::from_secs(7)));
+        Intake { budgets, bytes_max: BYTES_MAX, txn_parts_max: None }
+    }
+
+    fn incoming(
+        intake: Intake,
+        encoding: Option<&str>,
+        pieces: Vec<Bytes>,
+    ) -> Result<Incoming<axum::body::Body>, Status> {
         let mut headers = HeaderMap::new();
         if let Some(encoding) = encoding {
             headers.insert("grpc-encoding", encoding.parse().unwrap());
         }
         let pieces = stream::iter(pieces.into_iter().map(Ok::<_, axum::Error>));
-        read(&headers, axum::body::Body::from_stream(pieces), BYTES_MAX).now_or_never().unwrap()
+        Incoming::new(intake, None, &headers, axum::body::Body::from_stream(pieces))
     }
 
-    #[test]
-    fn a_message_is_read_however_it_is_cut() {
+    async fn read(encoding: Option<&str>, pieces: Vec<Bytes>) -> Result<Bytes, Status> {
+        Ok(incoming(intake(), encoding, pieces)?.only().await?.0)
+    }
+
+    #[tokio::test]
+    async fn messages_are_read_however_they_are_cut() {
         let longest: Vec<u8> = (0..100).collect();
-        for message in [&b""[..], b"a", &longest] {
-            let bytes = framed(0, message);
-            for size in 1..=bytes.len() {
-                let pieces = bytes.chunks(size).flat_map(|it| [bytes.slice_ref(it), Bytes::new()]);
-                assert_eq!(read_pieces(None, pieces.collect()).unwrap(), message, "{size}");
+        let messages = [&b""[..], b"a", &longest];
+        let bytes = Bytes::from(messages.map(|message| framed(0, message)).concat());
+        for size in 1..=bytes.len() {
+            let pieces = bytes.chunks(size).flat_map(|it| [bytes.slice_ref(it), Bytes::new()]);
+            let mut incoming = incoming(intake(), None, pieces.collect()).unwrap();
+            for message in messages {
+                assert_eq!(incoming.next().await.unwrap().unwrap().0, message, "{size}");
+            }
+            assert!(incoming.next().await.unwrap().is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_message_in_one_piece_is_not_copied() {
+        let bytes = framed(0, b"message");
+        let message = read(None, vec![bytes.clone()]).await.unwrap();
+        assert_eq!(message.as_ptr(), bytes[PREFIX_BYTES..].as_ptr());
+    }
+
+    #[tokio::test]
+    async fn gzip_is_optional_and_may_have_several_members() {
+        for whole in [&[7; 100][..], &[7; BYTES_MAX]] {
+            let (first, second) = whole.split_at(30);
+            for bytes in [gzip(&[whole]), gzip(&[first, second]), framed(0, whole)] {
+                assert_eq!(read(Some("gzip"), vec![bytes]).await.unwrap(), whole);
             }
         }
     }
 
-    #[test]
-    fn a_message_in_one_piece_is_not_copied() {
-        let bytes = framed(0, b"message");
-        let message = read_pieces(None, vec![bytes.clone()]).unwrap();
-        assert_eq!(message.as_ptr(), bytes[PREFIX_BYTES..].as_ptr());
+    #[tokio::test(start_paused = true)]
+    async fn a_message_waits_for_its_share_before_it_is_unpacked() {
+        let intake = Intake { bytes_max: 1 << 20, ..intake() };
+        let packed =
+            || incoming(intake.clone(), Some("gzip"), vec![gzip(&[&[7; BYTES_MAX]])]).unwrap();
+        let (_message, share) = packed().only().await.unwrap();
+        assert_eq!(share.bytes(), MESSAGE_COPIES * BYTES_MAX as u64);
+        drop(share);
+        let _all = intake.budgets.decoded.take(u64::MAX).await.unwrap();
+        assert_eq!(packed().only().await.unwrap_err().message(), "etcdserver: too many requests");
+        let small = incoming(intake.clone(), Some("gzip"), vec![gzip(&[&[7; 5000]])]).unwrap();
+        assert!(small.only().await.is_ok(), "small messages do not wait for large ones");
     }
 
-    #[test]
-    fn a_client_that_names_gzip_need_not_use_it() {
-        for bytes in [gzip(&[7; BYTES_MAX]), framed(0, &[7; BYTES_MAX])] {
-            assert_eq!(read_pieces(Some("gzip"), vec![bytes]).unwrap(), &[7; BYTES_MAX][..]);
-        }
-    }
-
-    #[test]
-    fn malformed_and_large_messages_are_refused() {
+    #[tokio::test]
+    async fn malformed_and_large_messages_are_refused() {
         let large = [7; BYTES_MAX + 1];
         let cases = [
             (None, Bytes::new(), Code::Internal, "Missing"),
-            (None, framed(0, b"abc").slice(..3), Code::Internal, "Missing"),
-            (None, framed(0, b"abc").slice(..7), Code::Internal, "Missing"),
-            (None, gzip(b"abc"), Code::Internal, "flag 1"),
+            (None, framed(0, b"abc").slice(..3), Code::Internal, "ends within"),
+            (None, framed(0, b"abc").slice(..5), Code::Internal, "ends within"),
+            (None, framed(0, b"abc").slice(..7), Code::Internal, "ends within"),
+            (None, gzip(&[b"abc"]), Code::Internal, "flag 1"),
             (Some("gzip"), framed(2, b"abc"), Code::Internal, "flag 2"),
             (Some("gzip"), framed(1, b"abc"), Code::Internal, "decompress"),
             (Some("zstd"), framed(0, b"abc"), Code::Unimplemented, "`zstd`"),
             // The length alone is enough to refuse it.
-            (None, framed(0, &large).slice(..5), Code::ResourceExhausted, "(101 vs. 100)"),
-            (Some("gzip"), gzip(&large), Code::ResourceExhausted, "larger than max 100"),
+            (None, framed(0, &large).slice(..5), Code::ResourceExhausted, "(32769 vs. 32768)"),
+            (Some("gzip"), gzip(&[&large]), Code::ResourceExhausted, "larger than max 32768"),
+            (Some("gzip"), gzip(&[&large[1..], b"a"]), Code::ResourceExhausted, "larger than max"),
         ];
         for (encoding, bytes, code, text) in cases {
-            let refused = read_pieces(encoding, vec![bytes]).unwrap_err();
+            let refused = read(encoding, vec![bytes]).await.unwrap_err();
             assert!(refused.code() == code && refused.message().contains(text), "{refused:?}");
         }
     }

@@ -15,20 +15,23 @@ use crate::credentials::Unidentified;
 
 /// An error as gRPC status.
 pub(crate) fn status(error: RequestError) -> Status {
-    let (code, text) = match error {
-        RequestError::Rejected(rejection) => self::rejection(&rejection),
-        RequestError::Excess(excess) => (Code::InvalidArgument, format!("kvd: {excess}").into()),
-        RequestError::Unavailable(unavailable) => {
-            let (code, text) = self::unavailable(unavailable);
-            (code, Cow::Borrowed(text))
-        }
-    };
-    Status::new(code, text)
+    match error {
+        RequestError::Rejected(rejection) => rejected(rejection),
+        RequestError::Excess(excess) => Status::invalid_argument(format!("kvd: {excess}")),
+        RequestError::Unavailable(reason) => unavailable(reason),
+    }
 }
 
 /// A rejection as gRPC status.
 pub(crate) fn rejected(rejection: Rejection) -> Status {
-    status(RequestError::Rejected(rejection))
+    let (code, text) = self::rejection(&rejection);
+    Status::new(code, text)
+}
+
+/// The reason why this member cannot serve a request, as gRPC status.
+pub(crate) fn unavailable(reason: Unavailable) -> Status {
+    let (code, text) = unavailability(reason);
+    Status::new(code, text)
 }
 
 /// The answer to a client whose user is not known.
@@ -117,7 +120,12 @@ fn rejection(rejection: &Rejection) -> (Code, Cow<'static, str>) {
         // etcd has no such error: its gRPC library refuses to send the answer.
         Rejection::AnswerTooLarge => (
             Code::ResourceExhausted,
-            "kvd: the answer is larger than a message may be (2 GiB); ask for fewer keys at once, or use RangeStream",
+            "kvd: the answer is larger than a message may be (2 GiB), or than --max-response-bytes allows for a transaction, a delete or a sorted range; ask for fewer keys at once, or use RangeStream",
+        ),
+        // etcd has no such error: it applies nothing else until the transaction ends.
+        Rejection::TooMuchWork => (
+            Code::ResourceExhausted,
+            "kvd: the transaction would read more than 4 million keys, or compare, sort or copy more than 64 MiB of values; split it",
         ),
         // The next three errors are ours: etcd has no request ids.
         Rejection::RequestOutsideWindow => {
@@ -169,7 +177,7 @@ const NO_SPACE: (Code, &str) =
 /// Our own text: etcd has none for a single member that knows that its state is wrong.
 const DIVERGED: &str = "kvd: the state of this member differs from the majority's and is being replaced; ask another member";
 
-fn unavailable(unavailable: Unavailable) -> (Code, &'static str) {
+fn unavailability(unavailable: Unavailable) -> (Code, &'static str) {
     match unavailable {
         Unavailable::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
         Unavailable::LeaderChanged => (Code::Unavailable, "etcdserver: leader changed"),
@@ -235,7 +243,7 @@ mod tests {
             Compacted, FutureRevision, LeaseNotFound, LeaseExists, LeaseTtlTooLarge, NoSpace, Corrupt, RequestTooLarge,
             MemberNotFound, MemberExists, PeerUrlsExist, BadMemberUrls, TooManyLearners, NotLearner, LearnerNotReady,
             NotEnoughStarted, RequestOutsideWindow, SessionUnknown, AnswerNotKept { revision: Revision(7) },
-            AnswerTooLarge, Auth(AuthError::UserEmpty),
+            AnswerTooLarge, TooMuchWork, Auth(AuthError::UserEmpty),
         );
         let auth = every!(AuthError:
             UserExists, UserNotFound, RoleEmpty, RoleExists, RoleNotFound, RoleNotGranted, PermissionNotGranted,

@@ -22,8 +22,8 @@ use super::caller::StreamCaller;
 use super::convert::watch as convert;
 use super::leader_loss::{self, leader_lost};
 use super::retained::Share;
+use super::status;
 use super::watch_server::Outgoing;
-use super::{layers, status};
 use crate::service::limits::GRPC_OVERHEAD_BYTES;
 
 /// Serves Watch.
@@ -100,7 +100,7 @@ impl Client {
             let handled = match requests.message().await {
                 Ok(Some(request)) => self.handle(request).await,
                 Ok(None) => std::future::pending().await,
-                Err(status) => Err(layers::too_large(&status).unwrap_or(status)),
+                Err(status) => Err(status),
             };
             if let Err(status) = handled {
                 let _first = self.failed.set(status);

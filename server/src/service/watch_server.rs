@@ -24,7 +24,6 @@ use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Response, Status, Streaming};
 use tower::Service;
 
-use super::GZIP;
 use super::messages::prefix;
 use super::watch::{WatchResponses, WatchService};
 
@@ -75,7 +74,6 @@ impl Service<Request<Body>> for WatchServer {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let method = Method(Arc::clone(&self.service));
         let mut grpc = Grpc::new(Codec::<(), pb::WatchRequest>::default())
-            .accept_compressed(GZIP)
             .apply_max_message_size_config(Some(self.received_bytes_max), None);
         let answer = async move {
             let mut response = grpc.streaming(method, request).await;

@@ -74,6 +74,6 @@ pub fn channel_of(user: &'static str, host: &str, port: u16) -> Channel {
 pub fn certified<B>(mut request: http::Request<B>) -> http::Request<B> {
     let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());
     let common_name = agent.and_then(|agent| agent.split(' ').next()).map(str::to_owned);
-    request.extensions_mut().insert(Arc::new(Client { address: None, common_name }));
+    request.extensions_mut().insert(Arc::new(Client { common_name, ..Client::default() }));
     request
 }

@@ -1,5 +1,7 @@
 //! Lists the rights that a request needs, before any part of it runs.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::command::{Command, DeleteRange, Put, RangeQuery, Txn, TxnOp};
@@ -29,15 +31,15 @@ type KeysOf<'a> = &'a dyn Fn(LeaseId) -> Vec<Bytes>;
 
 /// The rights that a command needs.
 pub fn of_command(command: &Command, keys_of: KeysOf<'_>) -> Vec<Need> {
-    let mut needs = Vec::new();
+    let (mut needs, mut leases) = (Vec::new(), BTreeSet::new());
     match command {
-        Command::Put(put) => add_put(put, keys_of, &mut needs),
+        Command::Put(put) => add_put(put, &mut leases, &mut needs),
         Command::DeleteRange(delete) => add_delete(delete, &mut needs),
-        Command::Txn(txn) => add_txn(txn, keys_of, &mut needs),
+        Command::Txn(txn) => add_txn(txn, &mut leases, &mut needs),
         Command::LeaseGrant(_) => needs.push(Need::User),
         Command::LeaseRevoke(revoke) => {
             needs.push(Need::User);
-            add_lease(revoke.id, keys_of, &mut needs);
+            leases.insert(revoke.id);
         }
         Command::Compact(_)
         | Command::Alarm(_)
@@ -50,6 +52,8 @@ pub fn of_command(command: &Command, keys_of: KeysOf<'_>) -> Vec<Need> {
         | Command::ClusterVersion(_)
         | Command::ReserveSeat(_) => needs.push(Need::Root),
     }
+    let attached = leases.into_iter().flat_map(keys_of);
+    needs.extend(attached.map(|key| Need::Write(KeyRange::Key(key))));
     needs
 }
 
@@ -61,31 +65,31 @@ pub fn of_range(query: &RangeQuery) -> Vec<Need> {
 /// The rights that a read-only transaction needs.
 pub fn of_txn(txn: &Txn) -> Vec<Need> {
     let mut needs = Vec::new();
-    add_txn(txn, &|_| Vec::new(), &mut needs);
+    add_txn(txn, &mut BTreeSet::new(), &mut needs);
     needs
 }
 
 /// Both branches count, because the caller would otherwise learn which one ran.
-fn add_txn(txn: &Txn, keys_of: KeysOf<'_>, needs: &mut Vec<Need>) {
+fn add_txn(txn: &Txn, leases: &mut BTreeSet<LeaseId>, needs: &mut Vec<Need>) {
     needs.extend(txn.compares.iter().map(|compare| Need::Read(compare.range.clone())));
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
             TxnOp::Range(query) => needs.push(Need::Read(query.range.clone())),
-            TxnOp::Put(put) => add_put(put, keys_of, needs),
+            TxnOp::Put(put) => add_put(put, leases, needs),
             TxnOp::DeleteRange(delete) => add_delete(delete, needs),
             TxnOp::Txn(_) if active(Mutant::NestedNeedsNothing) => {}
-            TxnOp::Txn(txn) => add_txn(txn, keys_of, needs),
+            TxnOp::Txn(txn) => add_txn(txn, leases, needs),
         }
     }
 }
 
-fn add_put(put: &Put, keys_of: KeysOf<'_>, needs: &mut Vec<Need>) {
+fn add_put(put: &Put, leases: &mut BTreeSet<LeaseId>, needs: &mut Vec<Need>) {
     needs.push(Need::Write(KeyRange::Key(put.key.clone())));
     if put.prev_kv {
         needs.push(Need::Read(KeyRange::Key(put.key.clone())));
     }
     if put.lease != LeaseId(0) {
-        add_lease(put.lease, keys_of, needs);
+        leases.insert(put.lease);
     }
 }
 
@@ -94,8 +98,4 @@ fn add_delete(delete: &DeleteRange, needs: &mut Vec<Need>) {
     if delete.prev_kv {
         needs.push(Need::Read(delete.range.clone()));
     }
-}
-
-fn add_lease(lease: LeaseId, keys_of: KeysOf<'_>, needs: &mut Vec<Need>) {
-    needs.extend(keys_of(lease).into_iter().map(|key| Need::Write(KeyRange::Key(key))));
 }

@@ -52,26 +52,23 @@ impl Rights {
     }
 }
 
-/// Whether these rights together permit to read or write all keys that are needed. They permit nothing else.
-pub(super) fn permit<'a>(all: impl Iterator<Item = &'a Rights> + Clone, need: &Need) -> bool {
-    match need {
-        Need::Read(range) => covers(all.map(|rights| &rights.read), range),
-        Need::Write(range) => covers(all.map(|rights| &rights.write), range),
-        Need::User | Need::Root | Need::Is(_) | Need::Holds(_) => false,
-    }
-}
-
-/// Whether the union contains every key of the range. An empty range counts as its first key, so that it needs a right,
-/// too.
-fn covers<'a>(all: impl Iterator<Item = &'a Ranges> + Clone, range: &KeyRange) -> bool {
-    let mut next: &[u8] = range.start();
+/// The first key of a need that these rights together don't permit to read or write. An empty range counts as its first
+/// key, so that it needs a right, too.
+pub(super) fn first_forbidden<'a>(
+    all: impl Iterator<Item = &'a Rights> + Clone,
+    need: &Need,
+) -> Option<Bytes> {
+    let (Need::Read(range) | Need::Write(range)) = need else { return None };
+    let all = all.map(|it| if matches!(need, Need::Read(_)) { &it.read } else { &it.write });
+    let mut next = range.start();
     loop {
-        let end = all.clone().filter_map(|ranges| ranges.end_after(next)).max();
-        let Some(End::At(end)) = end else { return end.is_some() };
-        match range {
-            KeyRange::Key(_) => return true,
-            KeyRange::Between { end: wanted, .. } if wanted <= end => return true,
-            KeyRange::Between { .. } | KeyRange::From(_) => next = end,
+        match (all.clone().filter_map(|ranges| ranges.end_after(next)).max(), range) {
+            (None, _) => return Some(next.clone()),
+            (Some(End::Open), _) | (_, KeyRange::Key(_)) => return None,
+            (Some(End::At(end)), KeyRange::Between { end: wanted, .. }) if wanted <= end => {
+                return None;
+            }
+            (Some(End::At(end)), _) => next = end,
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::outcome::{
 const VERSION: u8 = 1;
 
 /// Every refusal; its index is its number, so only append new ones.
-const REJECTIONS: [Rejection; 41] = [
+const REJECTIONS: [Rejection; 42] = [
     Rejection::EmptyKey,
     Rejection::KeyNotFound,
     Rejection::ValueProvided,
@@ -62,6 +62,7 @@ const REJECTIONS: [Rejection; 41] = [
     Rejection::Auth(AuthError::OldRevision),
     Rejection::Auth(AuthError::RootUserMissing),
     Rejection::Auth(AuthError::RootRoleMissing),
+    Rejection::TooMuchWork,
 ];
 
 /// Number of the refusal that contains a revision.
@@ -97,15 +98,7 @@ pub fn decode_outcome(input: Bytes) -> Result<Applied, DecodeError> {
         tag => Ok(read_response(&mut input, tag)?),
     };
     input.finish()?;
-    Ok(Applied {
-        log_id,
-        revision,
-        repeated,
-        outcome,
-        events: Vec::new(),
-        leases: Vec::new(),
-        members_changed: false,
-    })
+    Ok(Applied { repeated, ..Applied::new(log_id, revision, outcome) })
 }
 
 fn rejection_number(rejection: &Rejection) -> u8 {
@@ -153,6 +146,7 @@ fn rejection_number(rejection: &Rejection) -> u8 {
             AuthError::RootUserMissing => 39,
             AuthError::RootRoleMissing => 40,
         },
+        Rejection::TooMuchWork => 41,
     }
 }
 

@@ -18,11 +18,25 @@ const VERSION: u8 = 1;
 /// Version of a proposal that starts with a trace.
 const TRACED: u8 = 2;
 
+/// Version of a proposal that starts with a limit on its work, and an optional trace.
+const BOUNDED: u8 = 3;
+
+/// The fields in front of a proposal that depend on its version: the limit on work, and the trace.
+type Head = (Option<u64>, Option<Trace>);
+
 /// Encodes a proposal for the log.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
     const USUAL_BYTES: usize = 1 << 10;
-    let version = if proposal.trace.is_some() { TRACED } else { VERSION };
+    let version = match (proposal.work_max, proposal.trace) {
+        (Some(_), _) => BOUNDED,
+        (None, Some(_)) => TRACED,
+        (None, None) => VERSION,
+    };
     let mut out = Writer::with_room(version, USUAL_BYTES);
+    if let Some(work_max) = proposal.work_max {
+        out.u64(work_max);
+        out.flag(proposal.trace.is_some());
+    }
     if let Some(trace) = proposal.trace {
         out.fixed_u128(trace.trace_id);
         out.fixed_u64(trace.span_id);
@@ -44,25 +58,26 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
 
 /// Decodes a proposal; its keys and values are slices of the input.
 pub fn decode_proposal(input: Bytes) -> Result<Proposal, DecodeError> {
-    let (trace, mut input) = read_trace(input)?;
+    let ((work_max, trace), mut input) = read_head(input)?;
     let (request_id, actor) = (input.option(read_request_id)?, input.option(read_actor)?);
     let command = read_command(&mut input)?;
     input.finish()?;
-    Ok(Proposal { trace, request_id, actor, command })
+    Ok(Proposal { trace, request_id, actor, work_max, command })
 }
 
-/// The trace that an encoded proposal belongs to. Without a trace, this reads one byte only.
+/// The trace that an encoded proposal belongs to. For most, this reads one byte only.
 pub fn trace(proposal: &Bytes) -> Option<Trace> {
     // Almost no proposal has one, and a copy of the buffer's handle costs more than this look.
-    if proposal.first() != Some(&TRACED) {
+    if proposal.first() == Some(&VERSION) {
         return None;
     }
-    read_trace(proposal.clone()).ok()?.0
+    let ((_work_max, trace), _rest) = read_head(proposal.clone()).ok()?;
+    trace
 }
 
 /// The name of the encoded command in etcd's metrics; `None` if it can't be decoded. Decodes no more than needed.
 pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
-    let (_trace, mut input) = read_trace(proposal.clone()).ok()?;
+    let (_head, mut input) = read_head(proposal.clone()).ok()?;
     input.option(read_request_id).ok()?;
     input.option(read_actor).ok()?;
     Some(match input.u8().ok()? {
@@ -83,14 +98,20 @@ pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
     })
 }
 
-/// Reads the version and the trace, and returns a reader for the rest.
-fn read_trace(input: Bytes) -> Result<(Option<Trace>, Reader), DecodeError> {
-    if input.first() != Some(&TRACED) {
-        return Ok((None, Reader::versioned(input, VERSION)?));
-    }
-    let mut input = Reader::versioned(input, TRACED)?;
-    let trace = Trace { trace_id: input.fixed_u128()?, span_id: input.fixed_u64()? };
-    Ok((Some(trace), input))
+/// Reads the version and the head, and returns a reader for the rest.
+fn read_head(input: Bytes) -> Result<(Head, Reader), DecodeError> {
+    let version = input.first().copied().filter(|first| [TRACED, BOUNDED].contains(first));
+    let mut input = Reader::versioned(input, version.unwrap_or(VERSION))?;
+    let head = match version {
+        Some(BOUNDED) => (Some(input.u64()?), input.option(read_trace)?),
+        Some(_) => (None, Some(read_trace(&mut input)?)),
+        None => (None, None),
+    };
+    Ok((head, input))
+}
+
+fn read_trace(input: &mut Reader) -> Result<Trace, DecodeError> {
+    Ok(Trace { trace_id: input.fixed_u128()?, span_id: input.fixed_u64()? })
 }
 
 fn read_request_id(input: &mut Reader) -> Result<RequestId, DecodeError> {

@@ -119,6 +119,7 @@ mod tests {
             events: Vec::new(),
             leases: Vec::new(),
             members_changed: false,
+            hold: Default::default(),
         })
     }
 

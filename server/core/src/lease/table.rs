@@ -5,6 +5,7 @@
 //! newest change names its lease.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -100,8 +101,15 @@ impl Leases {
         self.leases.get_mut(&id)
     }
 
-    pub(crate) fn remove(&mut self, id: LeaseId) {
-        self.leases.remove(&id);
+    pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Lease> {
+        self.leases.remove(&id)
+    }
+
+    /// The first key of a lease that is not before `from`.
+    pub(crate) fn key_from(&self, id: LeaseId, from: &[u8]) -> Option<Bytes> {
+        let mut keys =
+            self.get(id)?.keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        keys.next().map(|key| Bytes::from_owner(Arc::clone(key)))
     }
 
     /// Attaches a key; returns whether the lease exists.

@@ -1,17 +1,25 @@
 //! Encoded range answers. A record is stored in the form in which it is sent, so it is copied once and never decoded.
 
-use super::history::{Access, ReadError};
-use super::index::Version;
-use super::range::{Chosen, Count, Reader};
-use super::record::{Record, wire_len, write_wire};
+use super::history::ReadError;
+use super::index::LiveKey;
+use super::range::{Count, Price, is_in_key_order};
+use super::read::Reader;
+use super::record::{wire_len, write_wire};
 use crate::codec::wire::{put_varint, varint_len};
 use crate::command::RangeQuery;
-use crate::ids::ChangeId;
-use crate::limits::{ANSWER_BYTES_AHEAD, ANSWER_BYTES_MAX, INDEX_PAGE_KEYS};
+use crate::ids::Revision;
+use crate::limits::{ANSWER_BYTES_AHEAD, ANSWER_BYTES_MAX, ANSWER_PIECE_BYTES};
+use crate::meter::Meter;
 use crate::outcome::{EncodedKvs, Rejection};
 
 /// Field 2 of `RangeResponse`, length-prefixed.
 const KVS: u8 = 2 << 3 | 2;
+
+/// Pieces of one answer that are in memory at once: one is read, one is queued, and the connection has two.
+const PIECES_HELD: u64 = 4;
+
+/// The memory of a sorted answer's keys, until their records are read.
+const LISTED: Price = Price { fixed: size_of::<LiveKey>() as u64, copies: 0 };
 
 /// Like [`EncodedRange`](crate::outcome::EncodedRange), but without a View to read from later.
 pub(crate) struct Found {
@@ -24,7 +32,32 @@ pub(crate) enum Encoded {
     /// See [`EncodedKvs::Whole`].
     Whole(Vec<u8>),
     /// Keys with too many bytes to copy them at once.
-    Large(Vec<Version>),
+    Large(Large),
+}
+
+/// An answer that is measured, but not read.
+#[derive(Clone, Debug)]
+pub(crate) struct Large {
+    /// The keys of a sorted answer. Those in key order are not kept, but found again in the index.
+    pub(crate) sorted: Vec<LiveKey>,
+    pub(crate) at: Revision,
+    pub(crate) bytes: u64,
+    /// The memory that it takes while it is sent.
+    pub(crate) memory: u64,
+}
+
+/// The size of an answer.
+#[derive(Default)]
+struct Size {
+    bytes: u64,
+    largest: u64,
+}
+
+impl Size {
+    fn add(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.largest = self.largest.max(bytes);
+    }
 }
 
 impl Reader<'_> {
@@ -33,72 +66,84 @@ impl Reader<'_> {
         &self,
         query: &RangeQuery,
     ) -> Result<Result<Found, Rejection>, ReadError> {
-        let chosen = match self.choose(query, Count::Range)? {
-            Ok(chosen) => chosen,
+        let at = match self.resolve(query.revision) {
+            Ok(at) => at,
             Err(rejection) => return Ok(Err(rejection)),
         };
-        if chosen.settled && !query.keys_only {
-            let (more, count) = (chosen.more, chosen.count);
-            return Ok(self.encoded(&chosen)?.map(|kvs| Found { kvs, more, count }));
-        }
-        let answer = self.complete(&chosen, query)?;
-        let lengths = answer.kvs.iter().map(|kv| wire_len(kv) as u64);
-        let bytes = match checked(lengths.map(sent_len).sum()) {
-            Ok(bytes) => bytes,
-            Err(rejection) => return Ok(Err(rejection)),
-        };
-        if self.access == Access::Memory && bytes > ANSWER_BYTES_AHEAD {
-            return Err(ReadError::Miss);
-        }
-        let mut kvs = begin(bytes);
-        for kv in &answer.kvs {
-            put_head(&mut kvs, wire_len(kv));
-            write_wire(&mut kvs, kv);
-        }
-        let kvs = Encoded::Whole(kvs);
-        Ok(Ok(Found { kvs, more: answer.more, count: answer.count }))
-    }
-
-    fn encoded(&self, chosen: &Chosen) -> Result<Result<Encoded, Rejection>, ReadError> {
-        let found = chosen.found.iter().map(|found| found.version);
-        let bytes = match checked(found.clone().map(|version| sent_len(version.bytes())).sum()) {
-            Ok(bytes) => bytes,
-            Err(rejection) => return Ok(Err(rejection)),
-        };
-        if bytes > ANSWER_BYTES_AHEAD {
-            return Ok(Ok(Encoded::Large(found.collect())));
-        }
-        let mut kvs = begin(bytes);
-        for some in chosen.found.chunks(INDEX_PAGE_KEYS) {
-            let changes: Vec<ChangeId> = some.iter().map(|found| found.version.change()).collect();
-            self.records(&changes, &mut |record| {
-                put_key(&mut kvs, record);
+        let (mut size, mut found) = (Size::default(), Vec::new());
+        let (more, count) = if is_in_key_order(query) {
+            self.in_key_order(query, at, Count::Range, |key| {
+                size.add(self.sent_len(&key, query.keys_only)?);
+                if size.bytes <= ANSWER_BYTES_AHEAD {
+                    found.push(key);
+                }
                 Ok(())
-            })?;
+            })?
+        } else {
+            let selected = self.select(query, at, Count::Range, LISTED)?;
+            for key in &selected.found {
+                size.add(self.sent_len(key, query.keys_only)?);
+            }
+            found = selected.found;
+            (selected.more, selected.count)
+        };
+        if size.bytes > ANSWER_BYTES_MAX {
+            return Ok(Err(Rejection::AnswerTooLarge));
         }
-        Ok(Ok(Encoded::Whole(kvs)))
+        let kvs = if size.bytes <= ANSWER_BYTES_AHEAD {
+            self.charge(Meter::hold, size.bytes)?;
+            let mut kvs = begin(size.bytes);
+            self.put_keys(&mut kvs, &found, query.keys_only)?;
+            Encoded::Whole(kvs)
+        } else {
+            let pieces = PIECES_HELD * (ANSWER_PIECE_BYTES as u64 + size.largest);
+            let pieces = pieces.min(2 * size.bytes);
+            // An answer in key order takes no memory before its first piece is read.
+            let sorted = if is_in_key_order(query) { Vec::new() } else { found };
+            if !sorted.is_empty() {
+                self.charge(Meter::hold, pieces)?;
+            }
+            let memory = pieces + LISTED.fixed * sorted.len() as u64;
+            Encoded::Large(Large { sorted, at, bytes: size.bytes, memory })
+        };
+        Ok(Ok(Found { kvs, more, count }))
     }
-}
 
-/// Bytes of a record in an answer.
-pub(crate) fn sent_len(record_bytes: u64) -> u64 {
-    1 + varint_len(record_bytes) as u64 + record_bytes
-}
+    /// Bytes of a key in an answer.
+    pub(crate) fn sent_len(&self, found: &LiveKey, keys_only: bool) -> Result<u64, ReadError> {
+        let bytes = match keys_only {
+            true => wire_len(&self.without_value(found)?) as u64,
+            false => found.version.bytes(),
+        };
+        Ok(1 + varint_len(bytes) as u64 + bytes)
+    }
 
-/// Appends a record to an answer.
-pub(crate) fn put_key(kvs: &mut Vec<u8>, record: &Record) {
-    put_head(kvs, record.bytes.len());
-    kvs.extend_from_slice(&record.bytes);
+    /// Appends keys to an answer.
+    pub(crate) fn put_keys(
+        &self,
+        kvs: &mut Vec<u8>,
+        keys: &[LiveKey],
+        keys_only: bool,
+    ) -> Result<(), ReadError> {
+        if !keys_only {
+            return self.records(keys, &mut |record| {
+                put_head(kvs, record.bytes.len());
+                kvs.extend_from_slice(&record.bytes);
+                Ok(())
+            });
+        }
+        for found in keys {
+            let kv = self.without_value(found)?;
+            put_head(kvs, wire_len(&kv));
+            write_wire(kvs, &kv);
+        }
+        Ok(())
+    }
 }
 
 fn put_head(kvs: &mut Vec<u8>, length: usize) {
     kvs.push(KVS);
     put_varint(kvs, length as u64);
-}
-
-/// Refuses an answer that is too large to be sent, before anything is copied.
-fn checked(bytes: u64) -> Result<u64, Rejection> {
-    if bytes <= ANSWER_BYTES_MAX { Ok(bytes) } else { Err(Rejection::AnswerTooLarge) }
 }
 
 /// Allocates memory for that many bytes of keys, with free space before and after them for what the sender adds.
@@ -107,15 +152,4 @@ fn begin(bytes: u64) -> Vec<u8> {
     let mut kvs = Vec::with_capacity(2 * EncodedKvs::ROOM + room);
     kvs.extend_from_slice(&[0; EncodedKvs::ROOM]);
     kvs
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_answer_that_cannot_be_sent_is_refused() {
-        assert_eq!(checked(ANSWER_BYTES_MAX), Ok(ANSWER_BYTES_MAX));
-        assert_eq!(checked(ANSWER_BYTES_MAX + 1), Err(Rejection::AnswerTooLarge));
-    }
 }

@@ -7,7 +7,7 @@
 use std::ops::ControlFlow;
 
 use super::history::ReadError;
-use super::range::Reader;
+use super::read::Reader;
 use super::record::Record;
 use crate::ids::{ChangeId, Revision};
 use crate::outcome::{Fatal, Rejection};

@@ -51,7 +51,8 @@ pub enum Access {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// With [`Access::Memory`]: a block is not in memory, or the read takes too long. Read again with [`Access::Disk`]
-    /// on a thread that may block. With [`Access::Disk`]: no caller waits for the answer any more.
+    /// on a thread that may block. With [`Access::Disk`]: no caller waits for the answer any more. With both: the read
+    /// has reached the limit of its [`Meter`](crate::meter::Meter).
     #[error("a block is not in memory")]
     Miss,
     /// This member must stop.
@@ -60,7 +61,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// For reads with [`Access::Disk`], which never miss while a caller waits for them.
+    /// For reads with [`Access::Disk`], which never miss without a meter while a caller waits for them.
     pub fn into_fatal(self) -> Fatal {
         match self {
             Self::Fatal(fatal) => fatal,

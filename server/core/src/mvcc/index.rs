@@ -11,6 +11,7 @@ use thin_vec::ThinVec;
 
 use super::tree::{Live, Tree};
 use crate::ids::{ChangeId, LeaseId, Revision};
+use crate::meter;
 use crate::mutants::{Mutant, active};
 use crate::outcome::Fatal;
 use crate::range::KeyRange;
@@ -192,10 +193,15 @@ impl KeyIndex {
         }
     }
 
+    /// Whether a reader at this revision sees the newest change of every key.
+    pub(crate) fn is_newest(&self, revision: Revision) -> bool {
+        revision >= self.newest
+    }
+
     /// The number of keys in the range that are live at that revision, if it is known without visiting them: at the
     /// latest revision only.
     pub(crate) fn live_count(&self, range: &KeyRange, revision: Revision) -> Option<u64> {
-        if revision < self.newest {
+        if !self.is_newest(revision) {
             return None;
         }
         if range.is_empty() {
@@ -216,12 +222,13 @@ impl KeyIndex {
     }
 
     /// Visits up to `keys_max` keys of the range after `after`, live or not, and returns the key after which to
-    /// continue.
-    pub(crate) fn page(
+    /// continue. With `skips_dead`, long runs of deleted keys are left out and cost nothing.
+    fn page(
         &self,
         range: &KeyRange,
         after: Option<&[u8]>,
         keys_max: usize,
+        skips_dead: bool,
         mut visit: impl FnMut(&Arc<[u8]>, &KeyEntry),
     ) -> Option<Arc<[u8]>> {
         if range.is_empty() {
@@ -235,10 +242,11 @@ impl KeyIndex {
         }
         let (start, end) = bounds(range, after);
         let mut visited = 0;
-        for (key, entry) in self.keys.iter_from(start) {
+        for (key, entry) in self.keys.iter_from(start).skipping_dead_nodes(skips_dead) {
             if is_behind(end, key) {
                 break;
             }
+            meter::visited(1);
             visit(key, entry);
             visited += 1;
             if visited == keys_max {
@@ -257,7 +265,7 @@ impl KeyIndex {
         revision: Revision,
         mut visit: impl FnMut(LiveKey),
     ) -> Option<Arc<[u8]>> {
-        self.page(range, after, keys_max, |key, entry| {
+        self.page(range, after, keys_max, self.is_newest(revision), |key, entry| {
             if let Some((version, latest)) = entry.live_at(revision) {
                 visit(LiveKey { key: Arc::clone(key), version, latest });
             }
@@ -282,7 +290,7 @@ impl KeyIndex {
     ) -> Option<Arc<[u8]>> {
         let first = dropped.len();
         let mut page = Vec::new();
-        let next = self.page(&KeyRange::all(), after, keys_max, |key, entry| {
+        let next = self.page(&KeyRange::all(), after, keys_max, false, |key, entry| {
             if entry.reaches(compacted) {
                 page.push(Arc::clone(key));
             }

@@ -14,6 +14,7 @@
 //! below its revision, and fetches the record. It ignores newer versions, so readers never see a partly applied entry
 //! and need not wait for it.
 
+pub(crate) mod answer;
 pub(crate) mod block;
 pub(crate) mod compact;
 pub(crate) mod encoded;
@@ -21,6 +22,7 @@ pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod range;
+pub(crate) mod read;
 pub(crate) mod record;
 pub(crate) mod tree;
 pub mod txn;

@@ -1,43 +1,25 @@
 //! Range: selects keys at a revision, then filters, sorts and cuts them.
 //!
-//! Keys are collected one page of the index at a time: copy the page, release the lock, then fetch values. So other
-//! users of the index never wait for a whole range.
+//! The index knows the size of every record. So keys are selected first, and an answer that is too large is known
+//! before any of its values is read.
 
-use std::cell::Cell;
-use std::cmp::Ordering;
-use std::sync::{Arc, Weak};
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Shared;
-use super::history::{Access, ReadError};
+use super::history::ReadError;
 use super::index::LiveKey;
+use super::read::{Reader, Step, key_value};
 use super::record::Record;
 use crate::command::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
-use crate::event::KeyValue;
-use crate::ids::{ChangeId, Revision};
-use crate::limits::{INDEX_PAGE_KEYS, READ_KEYS_AHEAD};
-use crate::outcome::{Fatal, RangeAnswer, Rejection};
+use crate::ids::Revision;
+use crate::limits::{ANSWER_KEY_BYTES, BLOCK_BYTES_MAX};
+use crate::meter::Meter;
+use crate::outcome::{RangeAnswer, Rejection};
 use crate::range::KeyRange;
 
-/// Minimum number of keys in a page, even if fewer are needed: some can be dead.
-const PAGE_KEYS_MIN: usize = 16;
-
-/// The store as of one revision.
-pub(crate) struct Reader<'a> {
-    pub(crate) shared: &'a Shared,
-    /// The revision that a read without one uses; newer changes are invisible.
-    pub(crate) revision: Revision,
-    /// The compaction mark.
-    pub(crate) compacted: Option<Revision>,
-    pub(crate) access: Access,
-    /// No longer alive once no caller waits for the answer; `None` if that can't happen.
-    pub(crate) caller: Option<&'a Weak<()>>,
-    /// Keys that can be read before the next check whether to go on.
-    pub(crate) ahead: Cell<usize>,
-}
-
-/// Whether [`RangeAnswer::count`] must be exact, which means visiting every key of the range.
+/// Whether [`RangeAnswer::count`] must be exact, which can mean visiting every key of the range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Count {
     /// Count all keys of the range.
@@ -46,13 +28,43 @@ pub(crate) enum Count {
     Visited,
 }
 
-/// The part of a Range's answer that the index knows.
-pub(super) struct Chosen {
-    pub(super) found: Vec<LiveKey>,
-    pub(super) more: bool,
-    pub(super) count: i64,
-    /// `found` has exactly the keys of the answer, in its order. If false, records must be read to filter or sort them.
-    pub(super) settled: bool,
+/// The keys of an answer, in its order. Records never change, so they can be read later.
+#[derive(Debug, Default)]
+pub(crate) struct Selected {
+    pub(crate) found: Vec<LiveKey>,
+    pub(crate) keys_only: bool,
+    pub(crate) more: bool,
+    pub(crate) count: i64,
+}
+
+/// The memory that each key of an answer takes: a fixed part, and copies of its bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Price {
+    pub(crate) fixed: u64,
+    pub(crate) copies: u64,
+}
+
+impl Price {
+    /// Of an answer that is decoded, and then encoded as one message.
+    pub(crate) const DECODED: Self = Self { fixed: ANSWER_KEY_BYTES, copies: 2 };
+
+    fn of_bytes(self, found: &LiveKey, query: &RangeQuery) -> u64 {
+        self.copies * if query.keys_only { found.key.len() as u64 } else { found.version.bytes() }
+    }
+}
+
+/// A key that may be part of a sorted answer.
+struct Candidate {
+    found: LiveKey,
+    /// What it is sorted by, once that was read. Keys with equal fields stay in key order.
+    field: Option<Field>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Field {
+    Key(Arc<[u8]>),
+    Number(i64),
+    Value(Box<[u8]>),
 }
 
 impl Reader<'_> {
@@ -62,267 +74,192 @@ impl Reader<'_> {
         query: &RangeQuery,
         count: Count,
     ) -> Result<Result<RangeAnswer, Rejection>, ReadError> {
-        match self.choose(query, count)? {
-            Ok(chosen) => Ok(Ok(self.complete(&chosen, query)?)),
+        match self.resolve(query.revision) {
+            Ok(at) => Ok(Ok(self.fetch(&self.select(query, at, count, Price::DECODED)?)?)),
             Err(rejection) => Ok(Err(rejection)),
         }
     }
 
-    /// Selects keys by the index alone, without reading records.
-    pub(super) fn choose(
+    /// Selects the keys of an answer, and counts the memory that it will take.
+    pub(crate) fn select(
         &self,
         query: &RangeQuery,
+        at: Revision,
         count: Count,
-    ) -> Result<Result<Chosen, Rejection>, ReadError> {
-        let at = match self.resolve(query.revision) {
-            Ok(at) => at,
-            Err(rejection) => return Ok(Err(rejection)),
-        };
-        if query.count_only {
-            let (found, count) = self.collect(&query.range, at, 0, Count::Range)?;
-            return Ok(Ok(Chosen { found, more: false, count, settled: true }));
+        price: Price,
+    ) -> Result<Selected, ReadError> {
+        if !is_in_key_order(query) {
+            return self.select_sorted(query, at, count, price);
         }
+        let mut found = Vec::new();
+        let (more, count) = self.in_key_order(query, at, count, |key| {
+            self.charge(Meter::hold, price.fixed + price.of_bytes(&key, query))?;
+            found.push(key);
+            Ok(())
+        })?;
+        Ok(Selected { found, keys_only: query.keys_only, more, count })
+    }
+
+    /// Visits the keys of an answer that [`is_in_key_order`]. Returns whether the limit cut off more, and the count.
+    pub(crate) fn in_key_order(
+        &self,
+        query: &RangeQuery,
+        at: Revision,
+        count: Count,
+        mut visit: impl FnMut(LiveKey) -> Result<(), ReadError>,
+    ) -> Result<(bool, i64), ReadError> {
+        let (mut left, mut more) = (limit(query), false);
+        let count = self.matching(query, at, count, |found| {
+            let Some(rest) = left.checked_sub(1) else {
+                more = true;
+                return Ok(ControlFlow::Break(()));
+            };
+            left = rest;
+            visit(found).map(ControlFlow::Continue)
+        })?;
+        Ok((more, count))
+    }
+
+    /// Keeps at most twice as many keys as the limit, however many the range has.
+    fn select_sorted(
+        &self,
+        query: &RangeQuery,
+        at: Revision,
+        count: Count,
+        price: Price,
+    ) -> Result<Selected, ReadError> {
         let limit = limit(query);
-        let filtered = query.filter != RevisionFilter::default();
-        let by_key = query.sort_target == SortTarget::Key;
-        let natural = by_key && query.sort_order != SortOrder::Descend;
-        // With an order other than ascending by key, or with a filter, the whole range is read. With a sort target
-        // alone, etcd sorts only the first keys, one more than the limit, and so does kvd.
-        let whole = filtered || !(natural || query.sort_order == SortOrder::None);
-        let keep = if whole { usize::MAX } else { plus_one(limit) };
-        let (mut found, count) = self.collect(&query.range, at, keep, count)?;
-        let mut more = false;
-        let settled = by_key && !filtered;
-        if settled {
-            if query.sort_order == SortOrder::Descend {
-                found.reverse();
+        // With a sort target alone, etcd sorts only the first keys, one more than the limit, and so does kvd.
+        let first_only =
+            query.sort_order == SortOrder::None && query.filter == RevisionFilter::default();
+        let (mut candidates, mut seen) = (Vec::new(), 0);
+        let count = self.matching(query, at, count, |found| {
+            if seen < limit {
+                self.charge(Meter::hold, price.fixed)?;
             }
-            more = cut(&mut found, limit);
-        }
-        Ok(Ok(Chosen { found, more, count, settled }))
-    }
-
-    /// Reads the records that the answer needs.
-    pub(super) fn complete(
-        &self,
-        chosen: &Chosen,
-        query: &RangeQuery,
-    ) -> Result<RangeAnswer, ReadError> {
-        let mut kvs = self.fetch(&chosen.found, query)?;
-        let mut more = chosen.more;
-        if !chosen.settled {
-            sort(&mut kvs, query.sort_target, query.sort_order);
-            more = cut(&mut kvs, limit(query));
-        }
-        if query.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
-        }
-        Ok(RangeAnswer { kvs, more, count: chosen.count })
-    }
-
-    /// The revision to read: the latest if none is given. Refuses compacted and future ones.
-    pub(crate) fn resolve(&self, revision: Option<Revision>) -> Result<Revision, Rejection> {
-        let Some(revision) = revision.filter(|revision| revision.0 > 0) else {
-            return Ok(self.revision);
+            seen += 1;
+            candidates.push(Candidate { found, field: None });
+            self.charge(Meter::sort, size_of_val(candidates.as_slice()) as u64)?;
+            if candidates.len() / 2 >= limit {
+                self.sort(&mut candidates, query)?;
+            }
+            let is_last = first_only && seen > limit;
+            Ok(if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        let more = seen > limit;
+        // If all keys are part of the answer, its size is known before their values are read for sorting.
+        let hold = |all: &[Candidate]| {
+            self.charge(Meter::hold, all.iter().map(|it| price.of_bytes(&it.found, query)).sum())
         };
-        if revision > self.revision {
-            return Err(Rejection::FutureRevision);
+        if more {
+            self.sort(&mut candidates, query)?;
+            hold(&candidates)?;
+        } else {
+            hold(&candidates)?;
+            self.sort(&mut candidates, query)?;
         }
-        if Some(revision) < self.compacted {
-            return Err(Rejection::Compacted);
-        }
-        Ok(revision)
+        let mut found: Vec<_> = candidates.into_iter().map(|candidate| candidate.found).collect();
+        found.shrink_to_fit();
+        Ok(Selected { found, keys_only: query.keys_only, more, count })
     }
 
-    /// The key at the latest revision.
-    pub(crate) fn key(&self, key: &[u8]) -> Option<LiveKey> {
-        self.shared.read().index.live_key(key, self.revision)
-    }
-
-    /// Counts the work of a read, and stops it if it takes too long or no caller waits any more.
-    ///
-    /// The state machine's own reads never stop, because their result must depend on the state alone.
-    pub(crate) fn looked_at(&self, keys: usize) -> Result<(), ReadError> {
-        if let Some(ahead) = self.ahead.get().checked_sub(keys) {
-            self.ahead.set(ahead);
-            return Ok(());
-        }
-        self.ahead.set(READ_KEYS_AHEAD);
-        let is_wanted = self.caller.is_none_or(|caller| caller.strong_count() > 0);
-        if self.access == Access::Disk && is_wanted { Ok(()) } else { Err(ReadError::Miss) }
-    }
-
-    /// Visits a page of keys that are live at that revision, and returns the key after which the next page starts.
-    fn page(
-        &self,
-        range: &KeyRange,
-        after: Option<&[u8]>,
-        keys_max: usize,
-        at: Revision,
-        visit: impl FnMut(LiveKey),
-    ) -> Result<Option<Arc<[u8]>>, ReadError> {
-        let next = self.shared.read().index.live_page(range, after, keys_max, at, visit);
-        // Most reads need only their first page, which is small.
-        self.looked_at(if next.is_some() { keys_max } else { 1 })?;
-        Ok(next)
-    }
-
-    /// Calls `visit` for each page of keys that are live now, until it stops the walk.
-    pub(crate) fn pages(
-        &self,
-        range: &KeyRange,
-        mut visit: impl FnMut(Vec<LiveKey>) -> Result<std::ops::ControlFlow<()>, ReadError>,
-    ) -> Result<(), ReadError> {
-        let mut after = None;
-        loop {
-            let mut page = Vec::new();
-            let take = |found| page.push(found);
-            after = self.page(range, after.as_deref(), INDEX_PAGE_KEYS, self.revision, take)?;
-            if visit(page)?.is_break() || after.is_none() {
-                return Ok(());
+    /// Sorts, and cuts to the limit.
+    fn sort(&self, candidates: &mut Vec<Candidate>, query: &RangeQuery) -> Result<(), ReadError> {
+        let mut bytes = size_of_val(candidates.as_slice()) as u64;
+        for Candidate { found, field } in candidates.iter_mut() {
+            if query.sort_target == SortTarget::Value {
+                bytes += found.version.bytes();
+                self.charge(Meter::sort, bytes)?;
+            }
+            if field.is_none() {
+                *field = Some(match query.sort_target {
+                    SortTarget::Key => Field::Key(Arc::clone(&found.key)),
+                    SortTarget::Version => Field::Number(self.numbers(found)?.version),
+                    SortTarget::Create => Field::Number(self.numbers(found)?.create.0),
+                    SortTarget::Mod => Field::Number(found.version.main().0),
+                    SortTarget::Value => Field::Value(self.value(found)?.value[..].into()),
+                });
             }
         }
+        candidates.sort_by(|a, b| match query.sort_order {
+            SortOrder::None | SortOrder::Ascend => a.field.cmp(&b.field),
+            SortOrder::Descend => b.field.cmp(&a.field),
+        });
+        candidates.truncate(limit(query));
+        Ok(())
     }
 
-    /// Collects up to `keep` keys of the range, and their number. If the index knows the number, the keys are not
-    /// visited to count them.
-    fn collect(
+    /// Visits the keys that pass the query's filter, until `visit` stops it, and returns the number of keys in the
+    /// range. If the index knows that number, the remaining keys are not visited to count them.
+    fn matching(
         &self,
-        range: &KeyRange,
+        query: &RangeQuery,
         at: Revision,
-        keep: usize,
         count: Count,
-    ) -> Result<(Vec<LiveKey>, i64), ReadError> {
-        let mut kept = Vec::new();
-        let known = match (count, range) {
+        mut visit: impl FnMut(LiveKey) -> Step,
+    ) -> Result<i64, ReadError> {
+        let known = match (count, &query.range) {
             // Finding the key already counts it.
             (Count::Visited, _) | (_, KeyRange::Key(_)) => None,
-            (Count::Range, _) => self.shared.read().index.live_count(range, at),
+            (Count::Range, range) => self.shared.read().index.live_count(range, at),
         };
-        let enough = known.is_some() || count == Count::Visited;
-        let mut visited = 0_u64;
-        let mut after = None;
-        loop {
-            if enough && kept.len() >= keep {
-                break;
-            }
-            let wanted = if enough { keep - kept.len() } else { INDEX_PAGE_KEYS };
-            let keys_max = wanted.clamp(PAGE_KEYS_MIN, INDEX_PAGE_KEYS);
-            after = self.page(range, after.as_deref(), keys_max, at, |found| {
+        let counts_all = known.is_none() && count == Count::Range;
+        let (mut visited, mut wants_more) = (0_u64, !query.count_only);
+        if wants_more || known.is_none() {
+            self.walk(&query.range, at, None, |found| {
                 visited += 1;
-                if kept.len() < keep {
-                    kept.push(found);
+                if wants_more && self.passes(&found, &query.filter)? {
+                    wants_more = visit(found)?.is_continue();
                 }
+                let goes_on = wants_more || counts_all || query.count_only;
+                Ok(if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
             })?;
-            if after.is_none() {
-                break;
-            }
         }
-        let number = known.unwrap_or(visited);
-        Ok((kept, i64::try_from(number).expect("keys in memory are fewer than that")))
+        Ok(known.unwrap_or(visited).cast_signed())
     }
 
-    fn fetch(&self, found: &[LiveKey], query: &RangeQuery) -> Result<Vec<KeyValue>, ReadError> {
-        let values = !query.keys_only || query.sort_target == SortTarget::Value;
-        let filter = &query.filter;
-        // The index knows the mod revision, so this filter needs no read.
-        let is_wanted =
-            |found: &&LiveKey| within(found.version.main().0, filter.min_mod, filter.max_mod);
-        let mut kvs = Vec::with_capacity(found.len());
-        let mut page = Vec::new();
-        for some in found.chunks(INDEX_PAGE_KEYS) {
-            let wanted = some.iter().filter(is_wanted);
-            if values {
-                let changes: Vec<ChangeId> = wanted.map(|found| found.version.change()).collect();
-                self.records(&changes, &mut |record| {
-                    page.push(key_value(record)?);
-                    Ok(())
-                })?;
-            } else {
-                for found in wanted {
-                    page.push(self.numbers(found)?);
-                }
-            }
-            // A value keeps its whole block in memory, so drop keys that the filter excludes at once.
-            page.retain(|kv: &KeyValue| {
-                within(kv.create_revision.0, filter.min_create, filter.max_create)
-            });
-            kvs.append(&mut page);
-        }
-        Ok(kvs)
-    }
-
-    /// Visits the records of these keys, in the given order.
-    pub(crate) fn records(
+    /// Whether a key passes a filter.
+    pub(crate) fn passes(
         &self,
-        changes: &[ChangeId],
-        visit: &mut dyn FnMut(&Record) -> Result<(), ReadError>,
-    ) -> Result<(), ReadError> {
-        self.looked_at(changes.len())?;
-        let history = &self.shared.history;
-        match changes {
-            [change] => visit(&history.get(*change, self.access)?),
-            _ => history.get_all(changes, self.access, visit),
+        found: &LiveKey,
+        filter: &RevisionFilter,
+    ) -> Result<bool, ReadError> {
+        let within = |revision: Revision, min, max| {
+            (min == 0 || revision.0 >= min) && (max == 0 || revision.0 <= max)
+        };
+        let (min, max) = (filter.min_create, filter.max_create);
+        Ok(within(found.version.main(), filter.min_mod, filter.max_mod)
+            && ((min, max) == (0, 0) || within(self.numbers(found)?.create, min, max)))
+    }
+
+    /// Reads the selected keys.
+    pub(crate) fn fetch(&self, selected: &Selected) -> Result<RangeAnswer, ReadError> {
+        let mut kvs = Vec::with_capacity(selected.found.len());
+        if selected.keys_only {
+            for found in &selected.found {
+                kvs.push(self.without_value(found)?);
+            }
+        } else {
+            self.records(&selected.found, &mut |record| {
+                // A slice of a small record would keep its whole block in memory.
+                let bytes = match record.bytes.len() < BLOCK_BYTES_MAX {
+                    true => Bytes::copy_from_slice(&record.bytes),
+                    false => record.bytes.clone(),
+                };
+                kvs.push(key_value(&Record { bytes, ..*record })?);
+                Ok(())
+            })?;
         }
-    }
-
-    /// The key with its value.
-    pub(crate) fn value(&self, found: &LiveKey) -> Result<KeyValue, ReadError> {
-        self.looked_at(1)?;
-        key_value(&self.shared.history.get(found.version.change(), self.access)?)
-    }
-
-    /// The key with its revisions, version and lease; the value can be missing. Reads the record only if the index
-    /// doesn't know them.
-    pub(crate) fn numbers(&self, found: &LiveKey) -> Result<KeyValue, ReadError> {
-        let Some(latest) = found.latest else { return self.value(found) };
-        Ok(KeyValue {
-            key: Bytes::copy_from_slice(&found.key),
-            create_revision: latest.create,
-            mod_revision: found.version.main(),
-            version: latest.version,
-            value: Bytes::new(),
-            lease: latest.lease,
-        })
+        Ok(RangeAnswer { kvs, more: selected.more, count: selected.count })
     }
 }
 
-fn key_value(record: &Record) -> Result<KeyValue, ReadError> {
-    let damaged = |error| Fatal::Store(format!("record {}: {error}", record.change));
-    Ok(record.key_value().map_err(damaged)?)
+/// Whether the answer has its keys in the order of the index.
+pub(crate) fn is_in_key_order(query: &RangeQuery) -> bool {
+    query.sort_target == SortTarget::Key && query.sort_order != SortOrder::Descend
 }
 
-fn limit(query: &RangeQuery) -> Option<usize> {
-    let limit = query.limit.filter(|limit| *limit > 0)?;
-    Some(usize::try_from(limit).unwrap_or(usize::MAX))
-}
-
-fn plus_one(limit: Option<usize>) -> usize {
-    limit.map_or(usize::MAX, |limit| limit.saturating_add(1))
-}
-
-fn within(revision: i64, min: i64, max: i64) -> bool {
-    (min == 0 || revision >= min) && (max == 0 || revision <= max)
-}
-
-/// Cuts to the limit, and returns whether it cut anything off.
-fn cut<T>(items: &mut Vec<T>, limit: Option<usize>) -> bool {
-    let more = limit.is_some_and(|limit| items.len() > limit);
-    items.truncate(limit.unwrap_or(usize::MAX));
-    more
-}
-
-/// Sorts by the target; equal elements stay in key order.
-fn sort(kvs: &mut [KeyValue], target: SortTarget, order: SortOrder) {
-    let compare = |a: &KeyValue, b: &KeyValue| match target {
-        SortTarget::Key => a.key.cmp(&b.key),
-        SortTarget::Version => a.version.cmp(&b.version),
-        SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-        SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-        SortTarget::Value => a.value.cmp(&b.value),
-    };
-    kvs.sort_by(|a, b| match order {
-        SortOrder::None | SortOrder::Ascend => compare(a, b),
-        SortOrder::Descend => compare(a, b).reverse(),
-    } as Ordering);
+fn limit(query: &RangeQuery) -> usize {
+    let limit = query.limit.filter(|limit| *limit > 0);
+    limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }

@@ -152,7 +152,7 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
                 }
                 Node::Leaf(entries) => {
                     let first = entries.before(key, included);
-                    return Iter { above, leaf: entries[first..].iter() };
+                    return Iter { above, leaf: entries[first..].iter(), skips_dead: false };
                 }
             }
         }

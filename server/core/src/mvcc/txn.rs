@@ -9,62 +9,112 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 pub use self::overlap::check_overlap;
+use super::answer::{Answers, Effect, Op};
 use super::history::ReadError;
 use super::index::LiveKey;
-use super::range::{Count, Reader};
-use super::write::{Writing, check_put_ignores, check_put_key, check_put_lease};
-use crate::command::{Compare, CompareOperator, CompareTarget, RangeQuery, Txn, TxnOp};
+use super::read::Reader;
+use super::write::{check_put_ignores, check_put_key, check_put_lease};
+use crate::command::{Compare, CompareOperator, CompareTarget, Txn, TxnOp};
 use crate::ids::{LeaseId, Revision};
-use crate::mutants::{Mutant, active};
-use crate::outcome::{Fatal, OpAnswer, RangeAnswer, Rejection, TxnAnswer};
+use crate::meter::Meter;
+use crate::outcome::{Fatal, OpAnswer, Rejection, TxnAnswer};
 
-/// The branches that a transaction runs, nested ones included.
+/// What a transaction will do.
 #[derive(Debug)]
-pub(crate) struct Path {
-    succeeded: bool,
-    /// Paths of the nested transactions of the chosen branch, in order.
-    nested: Vec<Self>,
+pub(crate) struct Plan<'t> {
+    /// The operations that run, in order, including those of nested transactions.
+    pub(crate) ops: Vec<Op<'t>>,
+    path: Path,
 }
 
-impl Path {
-    /// The operations that run.
-    pub(crate) fn branch<'t>(&self, txn: &'t Txn) -> &'t [TxnOp] {
-        if self.succeeded { &txn.success } else { &txn.failure }
+/// The branch that a transaction runs.
+#[derive(Debug)]
+struct Path {
+    succeeded: bool,
+    /// One for each operation of the branch; a nested transaction has a path of its own.
+    parts: Vec<Option<Self>>,
+}
+
+impl Plan<'_> {
+    /// Arranges the answers of the operations as the transaction is nested.
+    pub(crate) fn answer(&self, answers: Vec<OpAnswer>, revision: Revision) -> TxnAnswer {
+        TxnAnswer { revision, ..self.path.answer(&mut answers.into_iter()) }
     }
 }
 
-/// Evaluates all comparisons against the state before the transaction.
-pub(crate) fn decide(reader: &Reader<'_>, txn: &Txn) -> Result<Path, ReadError> {
-    let mut path = Path { succeeded: true, nested: Vec::new() };
+impl Path {
+    fn answer(&self, answers: &mut impl Iterator<Item = OpAnswer>) -> TxnAnswer {
+        let responses = self.parts.iter().filter_map(|part| match part {
+            Some(nested) => Some(OpAnswer::Txn(nested.answer(answers))),
+            None => answers.next(),
+        });
+        // A nested answer's header is empty, as in etcd.
+        TxnAnswer {
+            succeeded: self.succeeded,
+            responses: responses.collect(),
+            revision: Revision(0),
+        }
+    }
+}
+
+/// Evaluates all comparisons against the state before the transaction, and checks the chosen operations. The reader's
+/// meter counts all work that the transaction's changes depend on.
+pub(crate) fn plan<'t>(
+    reader: &Reader<'_>,
+    txn: &'t Txn,
+) -> Result<Result<Plan<'t>, Rejection>, ReadError> {
+    let mut ops = Vec::new();
+    let path = decide(reader, txn, &mut ops)?;
+    if let Err(rejection) = check(reader, &ops) {
+        return Ok(Err(rejection));
+    }
+    for op in &ops {
+        // Such a put has a few bytes in the request, and copies a whole value.
+        if let Op::Put(put) = op
+            && put.ignore_value
+            && let Some(found) = reader.key(&put.key)
+        {
+            reader.charge(Meter::work, found.version.bytes())?;
+        }
+    }
+    Ok(Ok(Plan { ops, path }))
+}
+
+fn decide<'t>(reader: &Reader<'_>, txn: &'t Txn, ops: &mut Vec<Op<'t>>) -> Result<Path, ReadError> {
+    let mut path = Path { succeeded: true, parts: Vec::new() };
     for compare in &txn.compares {
         if !holds(reader, compare)? {
             path.succeeded = false;
             break;
         }
     }
-    for op in path.branch(txn) {
-        if let TxnOp::Txn(inner) = op {
-            path.nested.push(decide(reader, inner)?);
+    for op in if path.succeeded { &txn.success } else { &txn.failure } {
+        let mut nested = None;
+        match op {
+            TxnOp::Range(query) => ops.push(Op::Range(query)),
+            TxnOp::Put(put) => ops.push(Op::Put(put)),
+            TxnOp::DeleteRange(delete) => ops.push(Op::DeleteRange(delete)),
+            TxnOp::Txn(inner) => nested = Some(decide(reader, inner, ops)?),
         }
+        path.parts.push(nested);
     }
     Ok(path)
 }
 
-/// Checks the chosen path before any of it is executed. Clients see the first error, so the order is etcd's: first all
+/// Checks the operations before any of them is executed. Clients see the first error, so the order is etcd's: first all
 /// puts, wherever they are, then all reads.
-pub(crate) fn check(reader: &Reader<'_>, txn: &Txn, path: &Path) -> Result<(), Rejection> {
-    each_op(txn, path, &mut |op| match op {
-        TxnOp::Put(put) => {
+fn check(reader: &Reader<'_>, ops: &[Op<'_>]) -> Result<(), Rejection> {
+    for op in ops {
+        if let Op::Put(put) = op {
             check_put_key(put)?;
             // Within a transaction, etcd 3.6 checks ignore_* before the lease.
             check_put_ignores(reader, put)?;
-            check_put_lease(reader.shared, put)
+            check_put_lease(reader.shared, put)?;
         }
-        _ => Ok(()),
-    })?;
-    each_op(txn, path, &mut |op| match op {
-        TxnOp::Range(query) => check_revision(reader, query.revision),
-        _ => Ok(()),
+    }
+    ops.iter().try_for_each(|op| match op {
+        Op::Range(query) => check_revision(reader, query.revision),
+        Op::Put(_) | Op::DeleteRange(_) => Ok(()),
     })
 }
 
@@ -78,122 +128,28 @@ fn check_revision(reader: &Reader<'_>, revision: Option<Revision>) -> Result<(),
     reader.resolve(revision).map(|_| ())
 }
 
-/// Visits the operations of the chosen path in order, including those of nested transactions.
-fn each_op(
-    txn: &Txn,
-    path: &Path,
-    visit: &mut dyn FnMut(&TxnOp) -> Result<(), Rejection>,
-) -> Result<(), Rejection> {
-    let mut nested = path.nested.iter();
-    for op in path.branch(txn) {
-        match op {
-            TxnOp::Txn(inner) => {
-                let path = nested.next().expect("a path has one part for each nested transaction");
-                each_op(inner, path, visit)?;
-            }
-            op => visit(op)?,
-        }
-    }
-    Ok(())
-}
-
-/// Executes the chosen path, which has been checked.
-pub(crate) fn execute(
-    writing: &mut Writing<'_>,
-    txn: &Txn,
-    path: &Path,
-) -> Result<TxnAnswer, Fatal> {
-    let mut nested = path.nested.iter();
-    let mut responses = Vec::new();
-    for op in path.branch(txn) {
-        if active(Mutant::TxnTornApart) {
-            writing.begin = writing.revision();
-        }
-        let response = match op {
-            TxnOp::Range(query) => {
-                let answer = range(writing, query)?;
-                OpAnswer::Range(answer, writing.revision())
-            }
-            TxnOp::Put(put) => {
-                let answer = writing.put(put)?;
-                OpAnswer::Put(answer, writing.revision())
-            }
-            TxnOp::DeleteRange(delete) => {
-                let answer = writing.delete_range(delete)?;
-                OpAnswer::DeleteRange(answer, writing.revision())
-            }
-            TxnOp::Txn(inner) => {
-                let path = nested.next().expect("a path has one part for each nested transaction");
-                OpAnswer::Txn(execute(writing, inner, path)?)
-            }
-        };
-        responses.push(response);
-    }
-    // A nested answer's header is empty, as in etcd; the caller sets the revision of the outermost one.
-    Ok(TxnAnswer { succeeded: path.succeeded, responses, revision: Revision(0) })
-}
-
-fn range(writing: &Writing<'_>, query: &RangeQuery) -> Result<RangeAnswer, Fatal> {
-    if !writing.want_response {
-        return Ok(RangeAnswer::default());
-    }
-    let answer = writing.reader().range(query, Count::Range).map_err(ReadError::into_fatal)?;
-    answer
-        .map_err(|rejection| Fatal::Invariant(format!("a checked range was refused: {rejection}")))
-}
-
 /// Executes a transaction that only reads.
-pub(crate) fn read(
-    reader: &Reader<'_>,
-    txn: &Txn,
-    path: &Path,
-) -> Result<Result<TxnAnswer, Rejection>, ReadError> {
-    let mut nested = path.nested.iter();
-    let mut responses = Vec::new();
-    for op in path.branch(txn) {
-        match op {
-            TxnOp::Range(query) => match reader.range(query, Count::Range)? {
-                Ok(answer) => responses.push(OpAnswer::Range(answer, reader.revision)),
-                Err(rejection) => return Ok(Err(rejection)),
-            },
-            TxnOp::Txn(inner) => {
-                let path = nested.next().expect("a path has one part for each nested transaction");
-                match read(reader, inner, path)? {
-                    Ok(answer) => responses.push(OpAnswer::Txn(answer)),
-                    Err(rejection) => return Ok(Err(rejection)),
-                }
-            }
-            TxnOp::Put(_) | TxnOp::DeleteRange(_) => {
-                let broken = "a transaction that writes was asked of a View";
-                return Err(Fatal::Invariant(broken.into()).into());
-            }
+pub(crate) fn read(reader: &Reader<'_>, plan: &Plan<'_>) -> Result<TxnAnswer, ReadError> {
+    let mut answers = Answers::default();
+    for op in &plan.ops {
+        if !matches!(op, Op::Range(_)) {
+            let broken = "a transaction that writes was asked of a View";
+            return Err(Fatal::Invariant(broken.into()).into());
         }
+        answers.select(reader, *op)?;
     }
-    Ok(Ok(TxnAnswer { succeeded: path.succeeded, responses, revision: Revision(0) }))
-}
-
-/// Whether any branch, nested ones included, contains a put. Without free space such a transaction is refused.
-pub(crate) fn may_put(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        TxnOp::Put(_) => true,
-        TxnOp::Txn(inner) => may_put(inner),
-        TxnOp::Range(_) | TxnOp::DeleteRange(_) => false,
-    })
+    let effects = std::iter::repeat(Effect { revision: reader.revision, deleted: 0 });
+    Ok(plan.answer(answers.read(reader, &plan.ops, effects)?, reader.revision))
 }
 
 /// Whether a comparison holds for every key of its range.
 fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, ReadError> {
     let mut any = false;
     let mut all = true;
-    reader.pages(&compare.range, |page| {
-        for found in page {
-            any = true;
-            if !matches(compare.operator, order(reader, &compare.target, &found)?) {
-                all = false;
-                return Ok(ControlFlow::Break(()));
-            }
-        }
-        Ok(ControlFlow::Continue(()))
+    reader.walk(&compare.range, reader.revision, None, |found| {
+        any = true;
+        all = matches(compare.operator, order(reader, &compare.target, &found)?);
+        Ok(if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     if any {
         return Ok(all);
@@ -217,7 +173,7 @@ fn order(
 ) -> Result<Ordering, ReadError> {
     Ok(match target {
         CompareTarget::Version(given) => reader.numbers(found)?.version.cmp(given),
-        CompareTarget::Create(given) => reader.numbers(found)?.create_revision.0.cmp(given),
+        CompareTarget::Create(given) => reader.numbers(found)?.create.0.cmp(given),
         CompareTarget::Mod(given) => found.version.main().0.cmp(given),
         CompareTarget::Value(given) => reader.value(found)?.value.cmp(given),
         CompareTarget::Lease(given) => reader.numbers(found)?.lease.cmp(&LeaseId(*given)),

@@ -2,21 +2,17 @@
 //!
 //! Callers check a request before they write: nothing is refused here.
 
-use std::cell::Cell;
-
-use bytes::Bytes;
-
 use super::Shared;
 use super::history::Access;
 use super::index::{Latest, LiveKey, Version};
-use super::range::Reader;
+use super::read::Reader;
 use super::record::Record;
-use crate::command::{DeleteRange, Put};
+use crate::command::Put;
 use crate::event::{Event, EventKind, KeyValue};
 use crate::ids::{ChangeId, LeaseId, Revision};
-use crate::limits::{INDEX_PAGE_KEYS, READ_KEYS_AHEAD};
+use crate::limits::INDEX_PAGE_KEYS;
 use crate::mutants::{Mutant, active};
-use crate::outcome::{DeleteAnswer, Fatal, PutAnswer, Rejection};
+use crate::outcome::{Fatal, Rejection};
 use crate::range::KeyRange;
 
 /// The changes of an entry that is being applied.
@@ -29,8 +25,6 @@ pub(crate) struct Writing<'a> {
     pub(crate) history_hash: u64,
     /// The changes so far, in order.
     pub(crate) events: Vec<Event>,
-    /// Whether to build the answer. If not, only the state is changed.
-    pub(crate) want_response: bool,
 }
 
 impl<'a> Writing<'a> {
@@ -41,42 +35,25 @@ impl<'a> Writing<'a> {
 
     /// A reader that sees the changes so far.
     pub(crate) fn reader(&self) -> Reader<'a> {
-        Reader {
-            shared: self.shared,
-            revision: self.revision(),
-            compacted: self.compacted,
-            access: Access::Disk,
-            caller: None,
-            ahead: Cell::new(READ_KEYS_AHEAD),
-        }
-    }
-
-    /// Checks a plain put against the state. Clients see the first error, so the order is etcd's: the lease comes
-    /// first.
-    pub(crate) fn check_put(&self, put: &Put) -> Result<(), Rejection> {
-        check_put_key(put)?;
-        check_put_lease(self.shared, put)?;
-        check_put_ignores(&self.reader(), put)
+        Reader::new(self.shared, self.revision(), self.compacted, Access::Disk)
     }
 
     /// Writes one key.
-    pub(crate) fn put(&mut self, put: &Put) -> Result<PutAnswer, Fatal> {
+    pub(crate) fn put(&mut self, put: &Put) -> Result<(), Fatal> {
         let reader = self.reader();
         let found = reader.key(&put.key);
         let latest = found.as_ref().and_then(|found| found.latest).unwrap_or_default();
-        let read = put.ignore_value || (put.prev_kv && self.want_response);
-        let before = match &found {
-            Some(found) if read => Some(reader.value(found).map_err(|error| error.into_fatal())?),
-            _ => None,
+        let value = match found.as_ref().filter(|_| put.ignore_value) {
+            Some(found) => reader.value(found).map_err(|error| error.into_fatal())?.value,
+            None => put.value.clone(),
         };
         let change = self.next_change();
-        let kept_value = before.as_ref().filter(|_| put.ignore_value).map(|kv| kv.value.clone());
         let kv = KeyValue {
             key: put.key.clone(),
             create_revision: if found.is_some() { latest.create } else { change.main },
             mod_revision: change.main,
             version: latest.version + 1,
-            value: kept_value.unwrap_or_else(|| put.value.clone()),
+            value,
             lease: if put.ignore_lease { latest.lease } else { put.lease },
         };
         let record = Record::put(change, &kv);
@@ -84,47 +61,37 @@ impl<'a> Writing<'a> {
         let kv = record.key_value().map_err(|error| Fatal::Invariant(error.to_string()))?;
         let prev = self.before(change, found.as_ref());
         self.events.push(Event { kind: EventKind::Put, kv, change, prev });
-        let prev_kv = before.filter(|_| put.prev_kv && self.want_response);
-        Ok(PutAnswer { prev_kv })
+        Ok(())
     }
 
-    /// Deletes a range, one page of the index at a time, because readers wait while it is locked.
-    pub(crate) fn delete_range(&mut self, delete: &DeleteRange) -> Result<DeleteAnswer, Fatal> {
-        let mut answer = DeleteAnswer::default();
-        let mut after = None;
+    /// Deletes a range, one page of the index at a time, because readers wait while it is locked. Returns the number of
+    /// keys.
+    pub(crate) fn delete_range(&mut self, range: &KeyRange) -> i64 {
+        let (mut deleted, mut after) = (0, None);
+        let mut page: Vec<LiveKey> = Vec::new();
         loop {
-            let reader = self.reader();
-            let mut page: Vec<LiveKey> = Vec::new();
             after = self.shared.read().index.live_page(
-                &delete.range,
+                range,
                 after.as_deref(),
                 INDEX_PAGE_KEYS,
-                reader.revision,
+                self.revision(),
                 |found| page.push(found),
             );
-            if delete.prev_kv && self.want_response {
-                for found in &page {
-                    let kv = reader.value(found).map_err(|error| error.into_fatal())?;
-                    answer.prev_kvs.push(kv);
-                }
-            }
-            answer.deleted += i64::try_from(page.len()).expect("a page is small");
-            for found in page {
+            for found in page.drain(..) {
                 self.delete(&found);
+                deleted += 1;
             }
             if after.is_none() {
-                return Ok(answer);
+                return deleted;
             }
         }
     }
 
-    /// Deletes live keys in the given order, as when their lease ends.
-    pub(crate) fn delete_keys(&mut self, keys: &[Bytes]) -> Result<(), Fatal> {
-        for key in keys {
-            let delete = DeleteRange { range: KeyRange::Key(key.clone()), prev_kv: false };
-            self.delete_range(&delete)?;
+    /// Deletes a key, if it is live.
+    pub(crate) fn delete_key(&mut self, key: &[u8]) {
+        if let Some(found) = self.reader().key(key) {
+            self.delete(&found);
         }
-        Ok(())
     }
 
     fn append_put(&mut self, record: &Record, kv: &KeyValue, lease_before: LeaseId) {
@@ -182,6 +149,13 @@ impl<'a> Writing<'a> {
         let sub = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
         ChangeId { main: self.begin.next(), sub }
     }
+}
+
+/// Checks a plain put against the state. Clients see the first error, so the order is etcd's: the lease comes first.
+pub(crate) fn check_put(reader: &Reader<'_>, put: &Put) -> Result<(), Rejection> {
+    check_put_key(put)?;
+    check_put_lease(reader.shared, put)?;
+    check_put_ignores(reader, put)
 }
 
 /// The proposer has checked the key, but the log is not trusted.

@@ -25,6 +25,7 @@ fn answer(at: u64, large: bool) -> Bytes {
         events: Vec::new(),
         leases: Vec::new(),
         members_changed: false,
+        hold: Default::default(),
     })
 }
 
@@ -57,7 +58,7 @@ impl Scene {
         let found = self.sessions.begin(id, Index(self.at), &mut self.rows);
         if found == Ok(None) && succeeds {
             let revision = Revision(self.at.cast_signed());
-            self.sessions.remember(id, answer(self.at, large), revision, &mut self.rows);
+            self.sessions.remember(id, Some(answer(self.at, large)), revision, &mut self.rows);
         }
         for (table, id, row) in self.rows.take() {
             match row {

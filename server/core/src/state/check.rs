@@ -32,7 +32,7 @@ pub(super) fn check(state: &State) -> Result<(), Fatal> {
     }
     ensure(sums.attached == 0, "a key names a lease that does not name it")?;
     drop(keys);
-    if let Some(broken) = state.sessions.broken(state.applied.index) {
+    if let Some(broken) = state.sessions.lock().broken(state.applied.index) {
         return Err(Fatal::Invariant(broken.into()));
     }
     let mut rows = Rows::default();

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::State;
-use super::commands::{Done, Written};
+use super::commands::Done;
+use super::keys::Written;
 use crate::checkpoint::Table;
 use crate::codec::encode_lease;
 use crate::command::{LeaseExpire, LeaseGrant, LeaseRemaining, LeaseRenew};
@@ -11,7 +12,8 @@ use crate::ids::{Index, LeaseId};
 use crate::lease::table::{LeaseChange, LeaseTerms};
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::mutants::{Mutant, active};
-use crate::outcome::{Fatal, Rejection, Response};
+use crate::mvcc::Shared;
+use crate::outcome::{Rejection, Response};
 use crate::tables::id_row;
 
 /// A lease's row id.
@@ -19,47 +21,52 @@ pub(super) fn lease_row(id: LeaseId) -> Bytes {
     id_row(id.0.cast_unsigned())
 }
 
+/// Refuses a grant that is not possible.
+pub(crate) fn check_grant(shared: &Shared, grant: LeaseGrant) -> Result<(), Rejection> {
+    if grant.id == LeaseId(0) {
+        return Err(Rejection::LeaseNotFound);
+    }
+    if grant.ttl_seconds > LEASE_TTL_SECONDS_MAX {
+        return Err(Rejection::LeaseTtlTooLarge);
+    }
+    if shared.read().leases.contains(grant.id) {
+        return Err(Rejection::LeaseExists);
+    }
+    Ok(())
+}
+
 impl State {
     pub(super) fn lease_grant(&mut self, index: Index, grant: LeaseGrant) -> Done {
+        if let Err(rejection) = check_grant(&self.shared, grant) {
+            return rejection.into();
+        }
         let LeaseGrant { id, ttl_seconds } = grant;
-        if id == LeaseId(0) {
-            return Rejection::LeaseNotFound.into();
-        }
-        if ttl_seconds > LEASE_TTL_SECONDS_MAX {
-            return Rejection::LeaseTtlTooLarge.into();
-        }
         let terms = LeaseTerms { ttl_seconds, granted_at: index, remaining_seconds: 0 };
-        let mut keys = self.shared.write();
-        if keys.leases.contains(id) {
-            return Rejection::LeaseExists.into();
-        }
-        keys.leases.grant(id, terms);
-        drop(keys);
+        self.shared.write().leases.grant(id, terms);
         self.rows.replace(Table::Lease, lease_row(id), None, Some(encode_lease(terms)));
         let leases = vec![LeaseChange::Granted { id, terms }];
         Done { leases, ..Done::nothing(Response::LeaseGrant { id, ttl_seconds }) }
     }
 
-    pub(super) fn lease_revoke(&mut self, id: LeaseId) -> Result<Done, Fatal> {
-        let Some(lease) = self.shared.read().leases.info(id) else {
-            return Ok(Rejection::LeaseNotFound.into());
+    pub(super) fn lease_revoke(&mut self, id: LeaseId) -> Done {
+        let Some(lease) = self.shared.write().leases.remove(id) else {
+            return Rejection::LeaseNotFound.into();
         };
-        let mut writing = self.writing(false);
+        let mut writing = self.writing();
         let left = usize::from(active(Mutant::LeaseLeavesKey) && lease.keys.len() > 1);
-        writing.delete_keys(&lease.keys[left..])?;
+        lease.keys.iter().skip(left).for_each(|key| writing.delete_key(key));
         let written = Written::by(writing);
-        self.shared.write().leases.remove(id);
         self.rows.replace(Table::Lease, lease_row(id), Some(encode_lease(lease.terms)), None);
         let leases = vec![LeaseChange::Ended { id }];
-        Ok(Done { leases, ..self.written(written, Response::LeaseRevoke) })
+        Done { leases, ..self.written(written, Response::LeaseRevoke) }
     }
 
     /// Does nothing if that grant has already ended: the id may have been granted again since.
-    pub(super) fn lease_expire(&mut self, expire: LeaseExpire) -> Result<Done, Fatal> {
+    pub(super) fn lease_expire(&mut self, expire: LeaseExpire) -> Done {
         let terms = self.shared.read().leases.get(expire.id).map(|lease| lease.terms);
         match terms {
             Some(terms) if terms.granted_at == expire.granted_at => self.lease_revoke(expire.id),
-            _ => Ok(Done::nothing(Response::None)),
+            _ => Done::nothing(Response::None),
         }
     }
 

@@ -19,7 +19,7 @@ use crate::mvcc::index::{Latest, Version};
 use crate::mvcc::record::Record;
 use crate::mvcc::{Keys, Shared};
 use crate::outcome::Fatal;
-use crate::sessions::Sessions;
+use crate::sessions::{Sessions, SharedSessions};
 use crate::tables::{Rows, Tables};
 use crate::view::{Mark, StateHash, View, ViewParts};
 
@@ -78,6 +78,8 @@ fn assemble(
     rows: Rows,
 ) -> State {
     let membership = Arc::new(meta.membership.clone());
+    let requests = sessions.counts();
+    let sessions = SharedSessions::new(sessions);
     let parts = ViewParts {
         shared: Arc::clone(&shared),
         mark: Arc::new(Mark { compacted: meta.compacted }),
@@ -89,7 +91,8 @@ fn assemble(
         live_keys: 0,
         live_bytes: 0,
         lease_bytes: 0,
-        requests: sessions.counts(),
+        requests,
+        sessions: sessions.clone(),
     };
     let mut state = State {
         shared,
@@ -104,7 +107,7 @@ fn assemble(
         sequence: meta.sequence,
         sweep: None,
         old_marks: Vec::new(),
-        view: View { parts: Arc::new(parts), caller: None },
+        view: View::of(Arc::new(parts)),
     };
     state.publish();
     state

@@ -2,16 +2,14 @@
 //!
 //! The answer differs between members and over time. It decides only where an entry is applied, never what it does.
 
-use std::cell::Cell;
-
 use super::State;
 use crate::codec::decode_proposal;
 use crate::command::{Command, Compare, CompareTarget, DeleteRange, Entry, Put, Txn, TxnOp};
 use crate::ids::LeaseId;
-use crate::limits::READ_KEYS_AHEAD;
+use crate::mvcc::answer::Op;
 use crate::mvcc::history::Access;
-use crate::mvcc::range::Reader;
-use crate::mvcc::txn::decide;
+use crate::mvcc::read::Reader;
+use crate::mvcc::txn::plan;
 use crate::range::KeyRange;
 
 /// The largest quick proposal. Most objects of Kubernetes are smaller.
@@ -37,7 +35,7 @@ impl State {
     }
 
     fn is_quick_put(&self, put: &Put) -> bool {
-        // A user needs the right to every key of the lease.
+        // The check of rights visits one key of the lease for each of the user's permissions.
         let visits_lease = put.lease != LeaseId(0) && self.tables.auth.enabled;
         !put.prev_kv && !put.ignore_value && !visits_lease
     }
@@ -57,16 +55,9 @@ impl State {
 
     /// Whether the branch that will run has no read. Kubernetes' updates read only if their comparison fails.
     fn will_not_read(&self, txn: &Txn) -> bool {
-        let reader = Reader {
-            shared: &self.shared,
-            revision: self.revision,
-            compacted: self.compacted,
-            access: Access::Memory,
-            caller: None,
-            ahead: Cell::new(READ_KEYS_AHEAD),
-        };
-        let is_read = |op: &TxnOp| matches!(op, TxnOp::Range(_));
-        decide(&reader, txn).is_ok_and(|path| !path.branch(txn).iter().any(is_read))
+        let reader = Reader::new(&self.shared, self.revision, self.compacted, Access::Memory);
+        let is_read = |op: &Op<'_>| matches!(op, Op::Range(_));
+        plan(&reader, txn).is_ok_and(|plan| !plan.is_ok_and(|plan| plan.ops.iter().any(is_read)))
     }
 }
 

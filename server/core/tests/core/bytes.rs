@@ -149,6 +149,7 @@ fn applied(outcome: Result<Response, Rejection>) -> Applied {
         events: Vec::new(),
         leases: Vec::new(),
         members_changed: false,
+        hold: Default::default(),
     }
 }
 
@@ -163,6 +164,7 @@ fn formats_are_locked() {
         lines.push(format!("{name} {}", hex(&encode_proposal(&Proposal::internal(command)))));
     }
     let proposal = Proposal {
+        work_max: None,
         trace: None,
         request_id: Some(RequestId { client: 300, opened: Index(301), sequence: 2, settled: 1 }),
         actor: Some(Actor { user: "root".into(), auth_revision: 2 }),
@@ -170,7 +172,10 @@ fn formats_are_locked() {
     };
     lines.push(format!("slots {}", hex(&encode_proposal(&proposal))));
     let trace = Some(Trace { trace_id: 0x0102, span_id: 0x03 });
-    lines.push(format!("traced {}", hex(&encode_proposal(&Proposal { trace, ..proposal }))));
+    lines
+        .push(format!("traced {}", hex(&encode_proposal(&Proposal { trace, ..proposal.clone() }))));
+    let bounded = Proposal { work_max: Some(300), ..proposal };
+    lines.push(format!("bounded {}", hex(&encode_proposal(&bounded))));
     lines.push(format!("membership {}", hex(&encode_membership(&membership()))));
     lines.push(format!("meta {}", hex(&encode_meta(&meta()))));
     for (name, outcome) in [
@@ -208,6 +213,7 @@ fn all_commands_and_meta_come_back() {
         Rejection::LearnerNotReady,
         Rejection::NotEnoughStarted,
         Rejection::AnswerTooLarge,
+        Rejection::TooMuchWork,
     ] {
         let applied = Applied { repeated: true, ..applied(Err(outcome)) };
         assert_eq!(decode_outcome(encode_outcome(&applied)), Ok(applied));
@@ -248,12 +254,13 @@ proptest! {
         command in common::command(),
         id in any::<Option<(u64, u64, u64, u64)>>(),
         trace in any::<Option<(u128, u64)>>(),
+        work_max in any::<Option<u64>>(),
     ) {
         let request_id = id.map(|(client, opened, sequence, settled)| {
             RequestId { client, opened: Index(opened), sequence, settled }
         });
         let trace = trace.map(|(trace_id, span_id)| Trace { trace_id, span_id });
-        let proposal = Proposal { trace, request_id, actor: None, command };
+        let proposal = Proposal { trace, request_id, work_max, ..Proposal::internal(command) };
         let bytes = encode_proposal(&proposal);
         prop_assert_eq!(codec::trace(&bytes), trace);
         prop_assert!(codec::command_name(&bytes).is_some());

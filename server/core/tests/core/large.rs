@@ -6,7 +6,8 @@ use bytes::Bytes;
 use kvd_core::checkpoint::CheckpointStore;
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::command::{
-    Command, Compact, Compare, CompareOperator, CompareTarget, DeleteRange, Put, RangeQuery, Txn,
+    Command, Compact, Compare, CompareOperator, CompareTarget, DeleteRange, Put, RangeQuery,
+    RevisionFilter, SortOrder, SortTarget, Txn,
 };
 use kvd_core::ids::{LeaseId, Revision};
 use kvd_core::limits::{INDEX_PAGE_KEYS, READ_KEYS_AHEAD};
@@ -101,36 +102,44 @@ fn ranges_go_over_pages() {
     assert!(uncounted.more && uncounted.count < all.count);
 }
 
-/// The same bytes as in answers that are small enough to be sent whole.
+/// Whatever its order, filter and limit, and whatever is written meanwhile, it has the keys of the decoded answer.
 #[test]
 fn a_large_answer_is_read_in_pieces() {
-    let value: &'static str = Box::leak("v".repeat(3000).into_boxed_str());
-    let mut machine = Machine::filled();
-    for number in 0..KEYS {
-        machine.put(number, value);
-    }
+    let long_key = |number| Bytes::from([&key(number)[..], &[b'k'; 3000]].concat());
+    let mut machine = Machine::with_keys(0);
+    let put = |machine: &mut Machine, number| {
+        let Command::Put(put) = common::put_k("value") else { unreachable!("it is a put") };
+        machine.apply(Command::Put(Put { key: long_key(number), ..put })).expect("is accepted");
+    };
+    (0..KEYS).rev().for_each(|number| put(&mut machine, number));
     machine.checkpoint();
     let view = machine.state.view();
-    let encoded = |range| {
-        let query = RangeQuery::latest(range);
-        view.range_encoded(&query, Access::Disk).expect("reads").expect("is accepted").kvs
-    };
-    let EncodedKvs::InPieces(mut keys) = encoded(KeyRange::all()) else { panic!("it is large") };
-    let bytes = keys.left_bytes();
-    let mut sent = Vec::new();
-    while let Some(piece) = keys.next_piece(100_000).expect("reads") {
-        assert!((1..110_000).contains(&piece.len()), "{}", piece.len());
-        sent.extend(piece);
+    let all = RangeQuery::latest(KeyRange::all());
+    for query in [
+        RangeQuery { keys_only: true, ..all.clone() },
+        RangeQuery { limit: Some(500), ..all.clone() },
+        RangeQuery { filter: RevisionFilter { max_create: 600, ..all.filter }, ..all.clone() },
+        RangeQuery { sort_target: SortTarget::Mod, keys_only: true, ..all.clone() },
+        RangeQuery { sort_order: SortOrder::Descend, limit: Some(500), ..all.clone() },
+        all,
+    ] {
+        let encoded = |query| view.range_encoded(&query, Access::Disk).unwrap().unwrap().kvs;
+        let EncodedKvs::InPieces(mut keys) = encoded(query.clone()) else { panic!("{query:?}") };
+        let (bytes, mut sent) = (keys.left_bytes(), Vec::new());
+        while let Some(piece) = keys.next_piece(100_000).expect("reads") {
+            assert!((1..110_000).contains(&piece.len()), "{}", piece.len());
+            put(&mut machine, sent.len() % (2 * KEYS));
+            sent.extend(piece);
+        }
+        assert_eq!((bytes, keys.left_bytes()), (sent.len() as u64, 0));
+        let mut whole = Vec::new();
+        for kv in read(&view, &query).kvs {
+            let one = RangeQuery { range: KeyRange::Key(kv.key), ..query.clone() };
+            let EncodedKvs::Whole(kv) = encoded(one) else { panic!("it is small") };
+            whole.extend_from_slice(&kv[EncodedKvs::ROOM..]);
+        }
+        assert!(sent == whole, "{query:?}");
     }
-    assert_eq!((bytes, keys.left_bytes()), (sent.len() as u64, 0));
-    let mut whole = Vec::new();
-    for number in 0..KEYS {
-        let EncodedKvs::Whole(kv) = encoded(KeyRange::Key(key(number))) else {
-            panic!("it is small")
-        };
-        whole.extend_from_slice(&kv[EncodedKvs::ROOM..]);
-    }
-    assert!(sent == whole);
 }
 
 #[test]

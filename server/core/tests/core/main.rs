@@ -5,6 +5,7 @@
 mod auth;
 mod bytes;
 mod common;
+mod costs;
 mod damage;
 mod etcd_log;
 mod large;

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::checkpoint::{Checkpoint, CheckpointStore, Meta, Table};
-use kvd_core::codec::encode_proposal;
+use kvd_core::codec::{encode_outcome, encode_proposal};
 use kvd_core::command::{
     AlarmChange, AlarmKind, Command, Entry, LeaseGrant, LeaseRevoke, Proposal, RangeQuery, Txn,
     TxnOp,
 };
 use kvd_core::ids::{Index, LeaseId, MemberId, RequestId, Revision};
+use kvd_core::limits::REQUEST_ANSWER_BYTES_MAX;
 use kvd_core::outcome::{Applied, Rejection, Response};
 use kvd_core::range::KeyRange;
 use kvd_core::sessions::RequestCounts;
@@ -240,7 +241,8 @@ proptest! {
             let answered = asked.apply(&entry, true).expect("applies");
             let unasked = silent.apply(&entry, false).expect("applies");
             let afterwards = moved.apply(&entry, place % 2 == 0).expect("applies");
-            if request_id.is_some() {
+            // A member where no client waits builds an answer only while it may still be remembered.
+            if request_id.is_some() && encode_outcome(&answered).len() <= REQUEST_ANSWER_BYTES_MAX {
                 prop_assert_eq!(&answered, &unasked);
                 prop_assert_eq!(&answered, &afterwards);
             }

@@ -25,8 +25,9 @@ use kvd_core::command::Entry;
 use kvd_core::event::Event;
 use kvd_core::ids::Index;
 use kvd_core::limits::COMPACT_STEP_KEYS;
+use kvd_core::meter::Cost;
 use kvd_core::mutants::{Mutant, active};
-use kvd_core::outcome::{Applied, Fatal};
+use kvd_core::outcome::{Applied, Fatal, Hold};
 use kvd_core::snapshot::Capture;
 use kvd_core::state::{CompactProgress, State};
 use kvd_core::view::Sparse;
@@ -41,8 +42,10 @@ pub(crate) use self::rhythm::Rhythm;
 use crate::apply::feed::{Changes, Feed};
 use crate::apply::lease_clock::LeaseClock;
 use crate::apply::state_samples::Samples;
+use crate::budget::Budgets;
 use crate::limits::{
     APPLY_SLICE_ENTRIES, CHECKPOINT_BYTES, UNSEALED_BYTES_MAX, UNSEALED_BYTES_URGENT,
+    UNSEALED_BYTES_WITHIN_BATCH_MAX,
 };
 use crate::threads::{Threads, Worker, drop_aside, serve_queue};
 
@@ -97,6 +100,8 @@ pub(crate) struct Followers {
     pub(crate) meters: ApplyMeters,
     /// Records how long the entries of traced requests took.
     pub(crate) traces: Traces,
+    /// Counts the memory of answers.
+    pub(crate) budgets: Arc<Budgets>,
 }
 
 /// Where the applier sends what must become durable, with the generation of the state: if that state is replaced
@@ -114,7 +119,7 @@ impl Applier {
         fatal: Box<dyn Fn(String) + Send>,
         followers: Followers,
     ) -> std::io::Result<Self> {
-        let Followers { leases, samples, meters, traces } = followers;
+        let Followers { leases, samples, meters, traces, budgets } = followers;
         let published = Published::new(state.publish());
         leases.load(&published.view());
         let (queue, work) = mpsc::channel(QUEUE);
@@ -138,6 +143,7 @@ impl Applier {
             leases,
             meters,
             traces,
+            budgets,
             samples: samples.clone(),
             pins: pins.clone(),
             #[cfg(any(test, feature = "testing"))]
@@ -173,8 +179,8 @@ struct ApplyWorker {
     /// Only one checkpoint is in flight: the next is cut when this one is durable.
     checkpoint_in_flight: bool,
     /// openraft's batch that is reported as applied only once the checkpoint in flight is durable: until then openraft
-    /// sends no more. Its proposers already have their answers.
-    held: Option<oneshot::Sender<Result<(), String>>>,
+    /// sends no more. Usually no entry is left of it, and its proposers already have their answers.
+    held: Option<(Committed, oneshot::Sender<Result<(), String>>)>,
     /// A reader still uses data that compaction would remove; compaction is tried again after the next work.
     compaction_blocked: bool,
     /// Applying or compacting failed. The state may hold half an entry, so nothing may be made from it any more, least
@@ -184,6 +190,7 @@ struct ApplyWorker {
     leases: LeaseClock,
     meters: ApplyMeters,
     traces: Traces,
+    budgets: Arc<Budgets>,
     samples: Samples,
     pins: Pins,
     #[cfg(any(test, feature = "testing"))]
@@ -198,19 +205,7 @@ impl Worker<Work> for ApplyWorker {
         }
         self.compaction_blocked = false;
         match work {
-            Work::Entries(mut entries, done) => {
-                let result = self.apply_while(&mut entries, |_, _| true);
-                let result = result.map_err(|error| self.end(&error));
-                self.pins.set_compacting(self.state.is_compacting());
-                if !self.void && self.is_checkpoint_due() {
-                    self.checkpoint();
-                }
-                if !self.void && self.is_ahead_of_disk() {
-                    self.held = Some(done);
-                } else {
-                    let _openraft_gone = done.send(result);
-                }
-            }
+            Work::Entries(entries, done) => self.apply_batch(entries, done),
             Work::Checkpoint(done) => {
                 let _asker_gone = done.send(self.checkpoint());
             }
@@ -285,11 +280,46 @@ impl Worker<Work> for ApplyWorker {
 }
 
 impl ApplyWorker {
-    /// Lets openraft send more entries, if they were held off.
-    fn go_on(&mut self) {
-        if let Some(done) = self.held.take() {
-            let _openraft_gone = done.send(Ok(()));
+    fn apply_batch(&mut self, mut entries: Committed, done: oneshot::Sender<Result<(), String>>) {
+        let has_room =
+            |state: &State, _: &Entry| state.unsealed_bytes() < UNSEALED_BYTES_WITHIN_BATCH_MAX;
+        let result = self.apply_while(&mut entries, has_room).map_err(|error| self.end(&error));
+        self.pins.set_compacting(self.state.is_compacting());
+        if !self.void && self.is_checkpoint_due() {
+            self.checkpoint();
         }
+        if !self.void && self.is_ahead_of_disk() {
+            self.held = Some((entries, done));
+        } else {
+            let _openraft_gone = done.send(result);
+        }
+    }
+
+    /// Applies the entries that were held off, or lets openraft send more.
+    fn go_on(&mut self) {
+        match self.held.take() {
+            Some((entries, done)) if entries.is_empty() => drop(done.send(Ok(()))),
+            Some((entries, done)) => self.apply_batch(entries, done),
+            None => {}
+        }
+    }
+
+    /// Applies an entry. An answer is built only if a client waits for it, and only within the memory that is free.
+    fn apply_one(&mut self, entry: &Entry, is_awaited: bool) -> Result<Applied, Fatal> {
+        if !is_awaited {
+            return self.state.apply_within(entry, None);
+        }
+        let committed = &self.budgets.committed;
+        // Twice the proposer's limits, because the state may have grown since.
+        let limit = Cost { keys: 2 * Cost::TXN.keys, work: 2 * Cost::TXN.work, ..Cost::ANY };
+        let limit = limit.with_memory(committed.free_bytes());
+        let mut applied = self.state.apply_within(entry, Some(limit))?;
+        match committed.try_take(applied.answer_bytes()) {
+            Some(share) if share.bytes() == 0 => {}
+            Some(share) => applied.hold = Hold(Some(Arc::new(share))),
+            None => applied.drop_answer(),
+        }
+        Ok(applied)
     }
 
     /// Stops the member; returns the reason.
@@ -318,7 +348,7 @@ impl ApplyWorker {
                 let entry = self.forge.pass(entry);
                 let _steps = self.traces.steps("apply", &entry.proposal);
                 let begun = std::time::Instant::now();
-                let mut applied = self.state.apply(&entry, reply.is_some())?;
+                let mut applied = self.apply_one(&entry, reply.is_some())?;
                 self.meters.applied(entry.proposal.as_ref(), &applied, begun.elapsed());
                 self.samples.note(&self.state);
                 let events = std::mem::take(&mut applied.events);

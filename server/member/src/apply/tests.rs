@@ -38,8 +38,13 @@ fn scene(entries_max: u64) -> Scene {
     let store = Arc::new(MemStore::new());
     let state = State::open(Arc::clone(&store) as _, Options::DEFAULT).unwrap();
     let meters = kvd_telemetry::metrics::Meters::default().apply;
-    let followers =
-        Followers { leases, samples: Samples::new(4), meters, traces: Traces::default() };
+    let followers = Followers {
+        leases,
+        samples: Samples::new(4),
+        meters,
+        traces: Traces::default(),
+        budgets: Budgets::for_tests(),
+    };
     let applier =
         Applier::start(Threads::Os, state, send, Rhythm::alone(entries_max), fatal, followers)
             .unwrap();

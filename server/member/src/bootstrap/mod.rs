@@ -41,6 +41,7 @@ pub use self::log::took_part;
 use crate::apply::lease_clock::LeaseClock;
 use crate::apply::state_samples::Samples;
 use crate::apply::{Applier, Followers, Rhythm};
+use crate::budget::Budgets;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
 use crate::node::peer_side::{self, PeerSide};
@@ -165,6 +166,8 @@ pub struct Starting {
     readers: ReaderPool,
     /// Readers for clients, whose reads may be large: consensus must not wait behind them.
     client_readers: ReaderPool,
+    scanners: ReaderPool,
+    budgets: Arc<Budgets>,
     log: RaftLog,
     sender: SnapshotSender,
     fence: Fence,
@@ -202,7 +205,10 @@ pub fn open(config: MemberConfig, world: World) -> Result<Starting, StartError> 
         fence: fence.clone(),
         meters: world.meters.peers.clone(),
     }));
+    let budgets = Budgets::new(config.limits.answer_bytes_max, config.limits.request_timeout());
     Ok(Starting {
+        scanners: ReaderPool::start(world.threads)?,
+        budgets: Arc::new(budgets),
         config,
         world,
         own,
@@ -301,7 +307,8 @@ impl Starting {
         let fatal = Box::new(move |reason| fatal.raise(reason));
         let samples = Samples::new(self.config.limits.state_sample_entries);
         let (meters, traces) = (self.world.meters.apply.clone(), self.world.traces.clone());
-        let followers = Followers { leases, samples, meters, traces };
+        let budgets = Arc::clone(&self.budgets);
+        let followers = Followers { leases, samples, meters, traces, budgets };
         Ok(Applier::start(self.world.threads, state, send, rhythm, fatal, followers)?)
     }
 

@@ -32,7 +32,7 @@ impl Starting {
         watch_readers: ReaderPool,
         reclaim: Reclaim,
     ) -> Arc<Node> {
-        let timeout = Duration::from_millis(5000 + 2 * self.config.limits.election_ms);
+        let timeout = self.config.limits.request_timeout();
         let proposer = self.proposer(&raft, &applier, timeout);
         let reads = ReadRounds::start(
             raft.clone(),
@@ -70,13 +70,16 @@ impl Starting {
             raft,
             proposer,
             readers: self.client_readers.clone(),
+            scanners: self.scanners.clone(),
             published: applier.published().clone(),
             log: self.log_for_backups(),
             applier,
             checkpoints,
             snapshots: self.sender.clone(),
             backups: crate::node::backup::Backups::default(),
-            large_answers: crate::node::large_answers::LargeAnswers::default(),
+            budgets: Arc::clone(&self.budgets),
+            lease_lists: tokio::sync::Semaphore::new(crate::limits::LEASE_LISTS_MAX),
+            roleless_writes: crate::node::screening::Ration::default(),
             db_size: Box::new(move || stores.live().size_bytes().unwrap_or(0)),
             disk: Arc::clone(&self.world.disk),
             reclaim,

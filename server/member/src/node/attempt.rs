@@ -6,6 +6,7 @@ use super::request::Unavailable;
 use crate::raft::WriteError;
 
 /// The outcome of one attempt.
+#[expect(clippy::large_enum_variant, reason = "almost every attempt is applied")]
 pub(super) enum Attempt {
     /// The leader applied it.
     Applied(Applied),

@@ -1,22 +1,22 @@
 //! The door: every request of a client enters the member here, together with its caller.
 //!
 //! This module makes every check that one member decides alone: whether its state may be served, what a learner serves,
-//! and whether there is room. What all members must decide alike is checked by the state machine, when it applies the
-//! entry.
+//! and whether there is room. What all members must decide alike is decided by the state machine, when it applies the
+//! entry; `screening` only keeps what it would refuse out of the log.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_core::auth::{Auth, AuthError, Need, of_command};
+use kvd_core::auth::{Auth, AuthError, Need};
 use kvd_core::command::{AlarmChange, AlarmKind, Command};
 use kvd_core::ids::{Index, LeaseId, MemberId, Revision};
 use kvd_core::members::MemberChange;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::{Applied, Rejection};
-use kvd_core::query::{Query, QueryResult};
+use kvd_core::query::Query;
 use kvd_core::range::KeyRange;
 use kvd_core::tables::Members;
-use kvd_core::view::{Access, ReadError, View};
+use kvd_core::view::View;
 use kvd_proto::members::ProgressReply;
 use kvd_storage::space::Level;
 
@@ -24,9 +24,11 @@ use super::backup::Backup;
 use super::leases::LeaseFound;
 use super::quota::quota_bytes;
 use super::request::{Consistency, MoveRefused, RequestError, Unavailable};
+use super::screening::lacks_role;
 use super::watch::{WatchMessages, WatchStream};
 use super::{Node, progress};
-use crate::{Caller, User, audit};
+use crate::budget::Share;
+use crate::{Caller, audit};
 
 /// The requirements of a call for the member that answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,31 +59,42 @@ impl Node {
         Ok(())
     }
 
-    /// Admits a request that grows the store by this much; zero always passes.
+    /// Admits a request that grows the store by this much; zero always passes. `command` is `None` if it is malformed.
     ///
     /// Call it before `write`: etcd's clients are told that the store is full before any other error of their request.
-    pub async fn admit(&self, caller: &Caller, cost_bytes: u64) -> Result<(), RequestError> {
+    pub async fn admit(
+        &self,
+        caller: &Caller,
+        cost_bytes: u64,
+        command: Option<&Command>,
+    ) -> Result<(), RequestError> {
         if cost_bytes == 0 {
             return Ok(());
         }
         if self.lacks_room() {
             return Err(Rejection::NoSpace.into());
         }
-        let in_use = self.published.view().in_use_bytes();
+        let view = self.published.view();
+        let in_use = view.in_use_bytes();
         let quota = quota_bytes(self.limits.quota_bytes);
         if quota.is_none_or(|quota| in_use.saturating_add(cost_bytes) < quota) {
             return Ok(());
         }
-        if self.permit(caller, Need::User).is_err() {
-            // Nobody without a user stops the writes of others.
+        // Only a caller who may make the write stops the writes of others.
+        let actor = caller.user.actor();
+        let Some(command) = command.filter(|_| !lacks_role(&view, actor)) else {
             return Err(Rejection::NoSpace.into());
+        };
+        if view.permits(actor, command).is_ok() {
+            let raise =
+                AlarmChange { raise: true, member: self.own.member_id, kind: AlarmKind::NoSpace };
+            if !view.alarms().contains(&(raise.member, raise.kind)) {
+                Box::pin(self.write(&Caller::OWN, Command::Alarm(raise))).await?;
+            }
         }
-        let raise =
-            AlarmChange { raise: true, member: self.own.member_id, kind: AlarmKind::NoSpace };
-        Box::pin(self.write(&Caller::OWN, Command::Alarm(raise))).await?;
         if caller.request_id.is_some() {
-            // The request may have been applied before. The state machine recognises it by its id; a new one is refused
-            // because of the alarm.
+            // The request may have been applied before. It is recognised by its id; a new one is refused because of the
+            // alarm or the rights.
             return Ok(());
         }
         Err(Rejection::NoSpace.into())
@@ -89,11 +102,16 @@ impl Node {
 
     /// Proposes a command, and answers once it is visible on this member. If a request with the same id was applied
     /// before, it is not applied again: the caller gets the original answer.
-    pub async fn write(
+    pub async fn write(&self, caller: &Caller, command: Command) -> Result<Applied, RequestError> {
+        Ok(self.write_counted(caller, command).await?.0)
+    }
+
+    /// The same for an answer that can be large. Keep the share until the answer is sent.
+    pub async fn write_counted(
         &self,
         caller: &Caller,
         mut command: Command,
-    ) -> Result<Applied, RequestError> {
+    ) -> Result<(Applied, Share), RequestError> {
         self.check(caller)?;
         self.belongs().await?;
         if matches!(command, Command::Auth(_) | Command::Alarm(_)) {
@@ -102,23 +120,18 @@ impl Node {
         }
         // Only the token: the state machine cannot tell its user from a later one of the same name.
         permit(&self.published.view(), caller, Vec::new)?;
-        if caller.user == User::Anonymous && self.published.view().auth().enabled {
-            // The state machine would refuse it, too, but then it would be in the log. Authentication may have been
-            // turned off a moment ago, through another member.
-            let view = Box::pin(self.barrier()).await?;
-            permit(&view, caller, || of_command(&command, &|_lease| Vec::new()))?;
-        }
         let audited = audit::Write::begin(caller, &command);
-        let applied = self.proposer.propose(caller, command).await;
+        let applied = self.screen_and_propose(caller, command).await;
         if let Some(write) = audited {
             write.end(&applied);
         }
-        let applied = applied?;
+        let (applied, mut share) = applied?;
+        share.wait_for(caller.client.as_deref(), share.bytes());
         // The write was applied. But if this member's state turned out to be wrong, or the member was removed while its
         // process was frozen, its answer may be wrong too: the client is told that the outcome is unknown.
         self.check_fence().map_err(|_fenced| Unavailable::Timeout)?;
         self.belongs().await.map_err(|_removed| Unavailable::Timeout)?;
-        Ok(applied)
+        Ok((applied, share))
     }
 
     /// Admits a read of a call that learners serve in part: a learner would have to ask the leader for a linearizable
@@ -159,9 +172,11 @@ impl Node {
     ) -> Result<(), RequestError> {
         let view = self.published.view();
         permit(&view, caller, || {
-            let keys = leases.into_iter().filter_map(|id| view.lease(id));
-            let keys = keys.flat_map(|lease| lease.keys);
-            std::iter::once(Need::User).chain(keys.map(|key| right(KeyRange::Key(key)))).collect()
+            // The keys to which the caller has the right cannot change the decision, so they are not listed.
+            let forbidden = |id| view.forbidden_key(caller.user.actor()?, id, right);
+            let forbidden =
+                leases.into_iter().find_map(forbidden).map(|key| right(KeyRange::Key(key)));
+            std::iter::once(Need::User).chain(forbidden).collect()
         })
     }
 
@@ -172,6 +187,17 @@ impl Node {
         consistency: Consistency,
         query: Q,
     ) -> Result<(Q::Answer, Revision), RequestError> {
+        let (answer, revision, _share) = self.read_counted(caller, consistency, query).await?;
+        Ok((answer, revision))
+    }
+
+    /// The same for an answer that can be large. Keep the share until the answer is sent.
+    pub async fn read_counted<Q: Query>(
+        &self,
+        caller: &Caller,
+        consistency: Consistency,
+        query: Q,
+    ) -> Result<(Q::Answer, Revision, Share), RequestError> {
         self.check(caller)?;
         let view = match consistency {
             Consistency::Serializable => self.published.view(),
@@ -179,30 +205,9 @@ impl Node {
             Consistency::Linearizable => self.barrier().await?,
         };
         permit(&view, caller, || query.needs())?;
-        let revision = view.revision();
-        let found = match query.read(&view, Access::Memory) {
-            Err(ReadError::Miss) => {
-                let reader = Arc::new(());
-                let view = view.asked_by(&reader);
-                let on_device = move || query.read(&view, Access::Disk);
-                self.readers.run(on_device).await.ok_or(Unavailable::Stopped)?
-            }
-            found => found,
-        };
-        Ok((self.answer(found)?, revision))
-    }
-
-    fn answer<T>(&self, found: QueryResult<T>) -> Result<T, RequestError> {
-        match found {
-            Ok(answer) => {
-                self.check_fence()?;
-                answer.map_err(RequestError::from)
-            }
-            Err(error) => {
-                self.fatal.raise(error.into_fatal().to_string());
-                Err(Unavailable::Stopped.into())
-            }
-        }
+        let (answer, mut share) = self.answer_query(&view, query).await?;
+        share.wait_for(caller.client.as_deref(), share.bytes());
+        Ok((answer, view.revision(), share))
     }
 
     /// Opens a stream of watches.
@@ -228,7 +233,13 @@ impl Node {
         keys: bool,
     ) -> Result<Option<LeaseFound>, RequestError> {
         self.check(caller)?;
-        self.permit(caller, Need::User)?;
+        let _turn = if keys {
+            self.permit_keys_of(caller, [id], Need::Read)?;
+            Some(self.lease_lists.acquire().await)
+        } else {
+            self.permit(caller, Need::User)?;
+            None
+        };
         let found = self.leases.time_to_live(id, keys).await?;
         self.check_fence()?;
         // The leader answers, which may know other keys than this member.
@@ -242,8 +253,10 @@ impl Node {
     /// The leases that this member knows, those with the least time left first.
     pub async fn leases(&self, caller: &Caller) -> Result<Vec<LeaseId>, RequestError> {
         self.check(caller)?;
+        self.permit(caller, Need::User)?;
+        let _turn = self.lease_lists.acquire().await;
         let leases = Arc::clone(&self.leases);
-        let all = self.readers.run(move || leases.all()).await;
+        let all = self.scanners.run(move || leases.all()).await;
         self.check_fence()?;
         let all = all.ok_or(Unavailable::Stopped)?;
         self.permit_keys_of(caller, all.iter().copied(), Need::Read)?;
@@ -318,7 +331,7 @@ impl Node {
     }
 
     /// Refuses if this member's state differs from the majority's.
-    fn check_fence(&self) -> Result<(), Unavailable> {
+    pub(super) fn check_fence(&self) -> Result<(), Unavailable> {
         if self.fence.is_raised() { Err(Unavailable::Diverged) } else { Ok(()) }
     }
 

@@ -11,10 +11,11 @@ pub mod door;
 mod fork;
 pub(crate) mod forward;
 mod handover;
-pub(crate) mod large_answers;
+mod large_answers;
 pub(crate) mod leases;
 mod management;
 pub(crate) mod members;
+mod metered;
 pub mod peer_side;
 pub(crate) mod presence;
 mod progress;
@@ -24,6 +25,7 @@ pub(crate) mod reads;
 pub(crate) mod reclaim;
 pub(crate) mod removal;
 pub mod request;
+pub(crate) mod screening;
 mod state_reader;
 pub(crate) mod succession;
 pub(crate) mod token_key;
@@ -52,7 +54,6 @@ use tokio::time::Instant;
 use self::backup::Backups;
 pub use self::backup::{Backup, BackupPart};
 pub use self::door::Needs;
-use self::large_answers::LargeAnswers;
 pub use self::leases::LeaseFound;
 use self::leases::Leases;
 use self::presence::Presence;
@@ -60,8 +61,10 @@ use self::propose::Proposer;
 use self::reads::ReadRounds;
 use self::reclaim::Reclaim;
 pub use self::request::{Consistency, Header, MoveRefused, RequestError, Status, Unavailable};
+use self::screening::Ration;
 use self::watch::Watches;
 use crate::apply::{Applier, Published};
+use crate::budget::Budgets;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
 use crate::peer::identity::Identity;
@@ -74,6 +77,8 @@ use crate::threads::ReaderPool;
 pub struct NodeLimits {
     /// Bytes of one encoded proposal.
     pub request_bytes_max: usize,
+    /// Bytes of memory for one answer that is not sent in pieces.
+    pub answer_bytes_max: u64,
     /// The most comparisons or operations in one branch of a transaction; nested transactions use up the limit of their
     /// parent.
     pub txn_ops_max: usize,
@@ -95,6 +100,13 @@ pub struct NodeLimits {
     pub ends_watches: bool,
 }
 
+impl NodeLimits {
+    /// How long a request may take: 5 s and two election timeouts, etcd's ReqTimeout.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_millis(5000 + 2 * self.election_ms)
+    }
+}
+
 /// One member of the cluster.
 pub struct Node {
     pub(crate) own: Identity,
@@ -108,6 +120,8 @@ pub struct Node {
     pub(crate) leases: Arc<Leases>,
     /// Threads for clients' reads, operators' snapshots, and small writes to the data directory.
     pub(crate) readers: ReaderPool,
+    /// Threads for clients' long reads.
+    pub(crate) scanners: ReaderPool,
     pub(crate) published: Published,
     /// The log, for backups.
     pub(crate) log: LogStore,
@@ -115,7 +129,10 @@ pub struct Node {
     pub(crate) checkpoints: Checkpoints,
     pub(crate) snapshots: SnapshotSender,
     pub(crate) backups: Backups,
-    pub(crate) large_answers: LargeAnswers,
+    /// The memory for clients' requests and answers.
+    pub budgets: Arc<Budgets>,
+    pub(crate) lease_lists: tokio::sync::Semaphore,
+    pub(crate) roleless_writes: Ration,
     /// Bytes that the state occupies on disk.
     pub(crate) db_size: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The data directory's files.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::codec;
-use kvd_core::command::{Command, Proposal};
+use kvd_core::command::Proposal;
 use kvd_core::members::Rules;
 use kvd_core::outcome::{Applied, Rejection};
 use kvd_proto::peer::not_appended::Reason;
@@ -25,8 +25,8 @@ use tonic::Status;
 use super::attempt::Attempt;
 use super::forward::Forwarder;
 use super::request::{RequestError, Unavailable};
-use crate::Caller;
 use crate::apply::Published;
+use crate::budget::holding;
 use crate::limits::{APPLY_GAP_MAX, PEER_MESSAGE_BYTES_MAX, PROPOSAL_BYTES_IN_FLIGHT_MAX};
 use crate::peer::pool::Peers;
 use crate::raft::{Leadership, Raft, WriteError};
@@ -82,20 +82,18 @@ impl Proposer {
         Semaphore::new(PROPOSAL_BYTES_IN_FLIGHT_MAX)
     }
 
+    /// Encodes a proposal, unless it is too large.
+    pub(super) fn encode(&self, proposal: &Proposal) -> Result<Bytes, Rejection> {
+        let proposal = codec::encode_proposal(proposal);
+        if proposal.len() > self.request_bytes_max {
+            return Err(Rejection::RequestTooLarge);
+        }
+        Ok(proposal)
+    }
+
     /// Proposes a command, and waits until its result is visible here. A command with a request id is applied once,
     /// however often it is proposed.
-    pub(crate) async fn propose(
-        &self,
-        caller: &Caller,
-        command: Command,
-    ) -> Result<Applied, RequestError> {
-        let Caller { request_id, trace, .. } = *caller;
-        let actor = caller.user.actor().cloned();
-        // The command is dropped here, because its keys and values are parts of the connection's buffer.
-        let proposal = codec::encode_proposal(&Proposal { trace, request_id, actor, command });
-        if proposal.len() > self.request_bytes_max {
-            return Err(Rejection::RequestTooLarge.into());
-        }
+    pub(super) async fn propose(&self, proposal: Bytes) -> Result<Applied, RequestError> {
         let pending = Pending::new(&self.counters.pending);
         let result = self.propose_encoded(proposal).await;
         drop(pending);
@@ -230,7 +228,11 @@ fn unknown() -> Outcome {
 }
 
 fn outcome_of(applied: &Applied) -> Outcome {
-    Outcome { result: Some(Reply::Applied(codec::encode_outcome(applied))) }
+    let mut encoded = codec::encode_outcome(applied);
+    if applied.hold.0.is_some() {
+        encoded = holding(encoded, applied.hold.clone());
+    }
+    Outcome { result: Some(Reply::Applied(encoded)) }
 }
 
 /// Leaves out the largest answers if one message cannot hold all of them. Otherwise the whole message would fail, and
@@ -250,9 +252,9 @@ fn fit(mut reply: ProposeReply, bytes_max: usize) -> ProposeReply {
 /// Keeps only the revision at which the write was applied.
 fn without_answer(outcome: &Outcome) -> Outcome {
     let Some(Reply::Applied(applied)) = &outcome.result else { return unknown() };
-    let Ok(applied) = codec::decode_outcome(applied.clone()) else { return unknown() };
-    let outcome = Err(Rejection::AnswerNotKept { revision: applied.revision });
-    outcome_of(&Applied { outcome, ..applied })
+    let Ok(mut applied) = codec::decode_outcome(applied.clone()) else { return unknown() };
+    applied.drop_answer();
+    outcome_of(&applied)
 }
 
 #[cfg(test)]

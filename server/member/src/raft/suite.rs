@@ -61,8 +61,13 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let leases = LeaseClock::new(std::time::Duration::from_secs(1));
         let samples = Samples::new(u64::MAX);
         let meters = kvd_telemetry::metrics::Meters::default();
-        let followers =
-            Followers { leases, samples, meters: meters.apply, traces: Default::default() };
+        let followers = Followers {
+            leases,
+            samples,
+            meters: meters.apply,
+            traces: Default::default(),
+            budgets: crate::budget::Budgets::for_tests(),
+        };
         let applier =
             Applier::start(Threads::Os, state, send, Rhythm::alone(u64::MAX), fatal, followers)
                 .unwrap();

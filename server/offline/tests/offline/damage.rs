@@ -31,7 +31,7 @@ fn state() -> State {
     let grant = Command::LeaseGrant(LeaseGrant { id: lease, ttl_seconds: 60 });
     for (index, command) in (1..).zip([grant, put("a"), put("b"), put("a"), put("c")]) {
         let log_id = LogId { index: Index(index), ..LogId::default() };
-        let proposal = Proposal { trace: None, request_id: None, actor: None, command };
+        let proposal = Proposal::internal(command);
         let proposal = Some(encode_proposal(&proposal));
         state.apply(&Entry { log_id, proposal, membership: None }, false).expect("applies");
     }

@@ -10,6 +10,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
 use http_body_util::BodyExt;
 use kvd_member::Client;
+use kvd_member::budget::holding;
 use tonic::Status;
 use tower::ServiceExt;
 
@@ -26,6 +27,10 @@ pub(super) struct Call {
     /// Metadata of the answer, as HTTP headers.
     pub(super) headers: HeaderMap,
     body: Body,
+    /// The last piece of the answer, which holds its share of the budget.
+    piece: Bytes,
+    /// Bytes of `piece` that are in `buffer`, or were.
+    read: usize,
     buffer: BytesMut,
     ended: bool,
 }
@@ -46,7 +51,7 @@ impl Call {
         *request.headers_mut() = metadata(&head.headers);
         if let Some(client) = head.extensions.get::<Arc<Client>>() {
             // As in etcd, its certificate names no user here.
-            let client = Client { address: client.address, common_name: None };
+            let client = Client { common_name: None, ..Client::clone(client) };
             request.extensions_mut().insert(Arc::new(client));
         }
         if let Some(entrance) = head.extensions.get::<Entrance>() {
@@ -62,17 +67,54 @@ impl Call {
             return Err(status);
         }
         let (head, body) = response.into_parts();
-        Ok(Self { headers: as_headers(&head.headers), body, buffer: BytesMut::new(), ended: false })
+        let (headers, piece, buffer) = (as_headers(&head.headers), Bytes::new(), BytesMut::new());
+        Ok(Self { headers, body, piece, read: 0, buffer, ended: false })
     }
 
-    /// The next answer; `None` after the call has ended successfully.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            if let Some(message) = take_message(&mut self.buffer) {
-                return Ok(Some(message));
+    /// The length of the next answer, whose bytes follow; `None` after the call has ended successfully.
+    pub(super) async fn next_length(&mut self) -> Result<Option<usize>, Status> {
+        if self.buffer.is_empty() {
+            // Most streams are idle for long.
+            self.buffer = BytesMut::new();
+        }
+        if !self.fill(1).await? {
+            return Ok(None);
+        }
+        Ok(Some(self.take(FRAME_HEAD_BYTES).await?.split_off(1).get_u32() as usize))
+    }
+
+    /// The next bytes of an answer, which stay unread.
+    pub(super) async fn peek(&mut self, length: usize) -> Result<&[u8], Status> {
+        match self.fill(length).await? {
+            true => Ok(&self.buffer[..length]),
+            false => Err(Status::internal("the call ended within an answer")),
+        }
+    }
+
+    /// Reads the next bytes of an answer.
+    pub(super) async fn take(&mut self, length: usize) -> Result<Bytes, Status> {
+        self.peek(length).await?;
+        Ok(self.buffer.split_to(length).freeze())
+    }
+
+    /// Text that was made of the last bytes. It keeps their share of the budget until it is sent.
+    pub(super) fn counted(&self, text: Vec<u8>) -> Bytes {
+        holding(text.into(), self.piece.clone())
+    }
+
+    /// Buffers this many bytes. Returns false if the call has ended successfully before.
+    async fn fill(&mut self, length: usize) -> Result<bool, Status> {
+        while self.buffer.len() < length {
+            let rest = &self.piece[self.read..];
+            if !rest.is_empty() {
+                let wanted = rest.len().min(length - self.buffer.len());
+                self.buffer.extend_from_slice(&rest[..wanted]);
+                self.read += wanted;
+                continue;
             }
+            (self.piece, self.read) = (Bytes::new(), 0);
             if self.ended {
-                return Ok(None);
+                return Ok(false);
             }
             let frame = match self.body.frame().await {
                 None => return Err(Status::internal("the answer ended without a status")),
@@ -80,7 +122,7 @@ impl Call {
                 Some(Ok(frame)) => frame,
             };
             match frame.into_data() {
-                Ok(data) => self.buffer.put(data),
+                Ok(data) => self.piece = data,
                 Err(trailers) => {
                     let trailers = trailers.into_trailers().unwrap_or_default();
                     match Status::from_header_map(&trailers) {
@@ -90,6 +132,7 @@ impl Call {
                 }
             }
         }
+        Ok(true)
     }
 }
 
@@ -102,16 +145,6 @@ pub(super) fn framed(message: &[u8]) -> Result<Bytes, Status> {
     frame.put_u32(length);
     frame.put_slice(message);
     Ok(frame.freeze())
-}
-
-fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
-    let mut head = buffer.get(1..FRAME_HEAD_BYTES)?;
-    let length = usize::try_from(head.get_u32()).ok()?;
-    if buffer.len() < FRAME_HEAD_BYTES + length {
-        return None;
-    }
-    buffer.advance(FRAME_HEAD_BYTES);
-    Some(buffer.split_to(length).freeze())
 }
 
 /// The headers of an HTTP request that are passed on as metadata.
@@ -151,19 +184,6 @@ fn as_headers(metadata: &HeaderMap) -> HeaderMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn messages_are_taken_when_they_are_whole() {
-        let mut buffer = BytesMut::new();
-        let frame = framed(b"abc").unwrap();
-        buffer.put_slice(&frame[..6]);
-        assert_eq!(take_message(&mut buffer), None);
-        buffer.put_slice(&frame[6..]);
-        buffer.put_slice(&framed(b"").unwrap());
-        assert_eq!(take_message(&mut buffer), Some(Bytes::from_static(b"abc")));
-        assert_eq!(take_message(&mut buffer), Some(Bytes::new()));
-        assert_eq!(take_message(&mut buffer), None);
-    }
 
     #[test]
     fn headers_are_metadata() {

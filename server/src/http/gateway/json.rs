@@ -62,7 +62,12 @@ pub(super) struct Scan {
     depth: usize,
     quoted: bool,
     escaped: bool,
+    /// Grows with the memory that parsing will take: by one for each value after a comma, and by more for each object.
+    pub(super) weight: usize,
 }
+
+/// The most [`Scan::weight`] of one comparison or operation of a transaction: two objects with a few fields.
+pub(super) const TXN_PART_WEIGHT: usize = 16;
 
 impl Scan {
     /// The end of the first object in `json`, which starts with the bytes of the previous call; `None` if the object is
@@ -75,7 +80,9 @@ impl Scan {
                 b'\\' if self.quoted => self.escaped = true,
                 b'"' if self.depth > 0 => self.quoted = !self.quoted,
                 _ if self.quoted => {}
-                b'{' | b'[' => self.depth += 1,
+                b'{' => (self.depth, self.weight) = (self.depth + 1, self.weight + 4),
+                b'[' => self.depth += 1,
+                b',' if self.depth > 0 => self.weight += 1,
                 b'}' | b']' if self.depth > 1 => self.depth -= 1,
                 b'}' | b']' => return Some(self.seen),
                 _ if self.depth > 0 || byte.is_ascii_whitespace() => {}

@@ -3,6 +3,7 @@
 //! Each call goes through the gRPC router of this process, so the checks, limits and metrics of gRPC calls apply here,
 //! too. Messages are converted by their descriptors.
 
+mod answers;
 mod call;
 mod complaint;
 mod json;
@@ -12,7 +13,6 @@ mod socket;
 mod strict;
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
@@ -26,12 +26,15 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
-use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
+use self::answers::Answers;
 use self::call::Call;
 use self::requests::Requests;
 use self::routes::ROUTES;
+use crate::service::request_message::Intake;
 
 const JSON: [(http::HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 
@@ -42,8 +45,9 @@ const BEARER: &str = "bearer";
 struct Gateway {
     grpc: Router,
     calls: HashMap<&'static str, Target>,
-    /// Maximum size of a message in JSON.
-    body_bytes_max: usize,
+    intake: Intake,
+    /// Places for WebSockets that may send large messages.
+    large_sockets: Arc<Semaphore>,
 }
 
 /// The call of a route.
@@ -53,14 +57,15 @@ struct Target {
     method: MethodDescriptor,
 }
 
-/// The routes below `/v3/`, which call `grpc`. `message_bytes_max` is the maximum size of its messages.
-pub(super) fn router(grpc: Router, message_bytes_max: usize) -> Router {
-    let gateway = Gateway {
-        grpc,
-        calls: targets(),
-        // JSON is larger: keys and values are in base64, and fields have names.
-        body_bytes_max: message_bytes_max.saturating_mul(2),
-    };
+/// Maximum size of a message in JSON. It is larger than in gRPC: keys and values are in base64, and fields have names.
+fn body_bytes_max(intake: &Intake) -> usize {
+    intake.bytes_max.saturating_mul(2)
+}
+
+/// The routes below `/v3/`, which call `grpc`. `intake` has the limits of its messages.
+pub(super) fn router(grpc: Router, intake: Intake) -> Router {
+    let large_sockets = Arc::new(Semaphore::new(socket::LARGE_SOCKETS_MAX));
+    let gateway = Gateway { grpc, calls: targets(), intake, large_sockets };
     Router::new()
         .route("/v3/", any(async || refusal(&Status::not_found("Not Found"))))
         .route("/v3/{*route}", any(answer))
@@ -96,15 +101,26 @@ async fn answer(
         if let Some(token) = token(&head.headers) {
             head.headers.insert(AUTHORIZATION, token);
         }
+        // Streams have small messages, and would keep a place for long.
+        let is_stream = target.method.is_server_streaming();
+        let place =
+            Arc::clone(&gateway.large_sockets).try_acquire_owned().ok().filter(|_| !is_stream);
+        let bytes_max = body_bytes_max(&gateway.intake);
+        let bytes_max =
+            if place.is_some() { bytes_max } else { bytes_max.min(socket::MESSAGE_BYTES_MAX) };
         let upgrade = upgrade
             .protocols([BEARER])
-            .max_message_size(gateway.body_bytes_max)
+            .read_buffer_size(socket::READ_BYTES)
+            .max_message_size(bytes_max)
             // A frame that is too large is refused by its header, a message only after it was read.
-            .max_frame_size(gateway.body_bytes_max);
-        return upgrade.on_upgrade(move |socket| {
+            .max_frame_size(bytes_max);
+        return upgrade.on_upgrade(async move |socket| {
+            let (budgets, client) =
+                (Arc::clone(&gateway.intake.budgets), head.extensions.get().cloned());
             let call =
                 async move |body| gateway.call(target, Request::from_parts(head, body)).await;
-            socket::serve(socket, call)
+            socket::serve(socket, &budgets, client.unwrap_or_default(), call).await;
+            drop(place);
         });
     }
     if request.method() != Method::POST {
@@ -135,22 +151,27 @@ impl Gateway {
     /// A call with one message and one answer.
     async fn unary(&self, target: Target, request: Request<Body>) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
-        let requests = Requests::new(&target.method, body, self.body_bytes_max);
+        let requests = Requests::new(&target.method, &head, body, self.intake.clone());
         let message = requests.into_first().await?;
         let mut call = Call::begin(self.grpc.clone(), target.path, &head, message).await?;
-        let Some(answer) = call.next().await? else {
+        let headers = std::mem::take(&mut call.headers);
+        let mut answers = Answers::new(call, target.method.output(), ("", ""));
+        let Some(first) = answers.next().await? else {
             return Err(Status::internal("the call ended without an answer"));
         };
+        if !answers.is_between_messages() {
+            return Ok((JSON, headers, chunks(Some(first), answers, |_| None)).into_response());
+        }
         // Reads the status, which comes after the answer.
-        call.next().await?;
-        let json = json::write(&target.method.output(), answer, "", "")?;
-        Ok((JSON, call.headers, json).into_response())
+        answers.next().await?;
+        Ok((JSON, headers, first).into_response())
     }
 
-    /// A call with a stream of answers, one per line.
+    /// A call with a stream of answers, one per line: `{"result":…}` for each, and `{"error":…}` at the end if the
+    /// call fails.
     async fn stream(&self, target: Target, request: Request<Body>) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
-        let requests = Requests::new(&target.method, body, self.body_bytes_max);
+        let requests = Requests::new(&target.method, &head, body, self.intake.clone());
         let messages = if target.method.is_client_streaming() {
             requests.into_all().await?
         } else {
@@ -158,44 +179,30 @@ impl Gateway {
         };
         let mut call = Call::begin(self.grpc.clone(), target.path, &head, messages).await?;
         let headers = std::mem::take(&mut call.headers);
-        let first = call.next().await?;
-        let lines = Lines { kind: target.method.output(), first, call: Some(call) };
-        Ok((JSON, headers, lines.into_body()).into_response())
+        let mut answers = Answers::new(call, target.method.output(), ("{\"result\":", "}\n"));
+        let body = chunks(answers.next().await?, answers, |status| Some(error_line(status)));
+        Ok((JSON, headers, body).into_response())
     }
 }
 
-/// Answers as lines: `{"result":…}` for each, and `{"error":…}` at the end if the call fails.
-struct Lines {
-    kind: MessageDescriptor,
-    /// The first answer, which was already received.
+/// A body of answers, of which the first chunk was already converted. If the call fails between two answers, `last_words`
+/// may tell that. Otherwise the body breaks off, so that the client cannot take it for complete.
+fn chunks(
     first: Option<Bytes>,
-    /// `None` after the call has failed.
-    call: Option<Call>,
-}
-
-impl Lines {
-    async fn next(&mut self) -> Option<Vec<u8>> {
-        let message = match (self.first.take(), &mut self.call) {
-            (None, None) => return None,
-            (None, Some(call)) => call.next().await,
-            (first, _) => Ok(first),
-        };
-        let line = |message| json::write(&self.kind, message, "{\"result\":", "}\n");
-        match message.and_then(|message| message.map(line).transpose()) {
-            Ok(line) => line,
-            Err(status) => {
-                self.call = None;
-                Some(error_line(&status).into_bytes())
-            }
+    answers: Answers,
+    last_words: fn(&Status) -> Option<String>,
+) -> Body {
+    let rest = stream::try_unfold(Some(answers), move |answers| async move {
+        let Some(mut answers) = answers else { return Ok(None) };
+        match answers.next().await {
+            Ok(chunk) => Ok(chunk.map(|chunk| (chunk, Some(answers)))),
+            Err(status) => match last_words(&status).filter(|_| answers.is_between_messages()) {
+                Some(line) => Ok(Some((Bytes::from(line), None))),
+                None => Err(status),
+            },
         }
-    }
-
-    fn into_body(self) -> Body {
-        Body::from_stream(stream::unfold(self, async |mut lines| {
-            let line = lines.next().await?;
-            Some((Ok::<_, Infallible>(line), lines))
-        }))
-    }
+    });
+    Body::from_stream(stream::StreamExt::chain(stream::iter(first.map(Ok)), rest))
 }
 
 /// The answer to a unary call that failed.

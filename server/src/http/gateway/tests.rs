@@ -1,10 +1,14 @@
 //! Calls that fail halfway, and messages that arrive in pieces. `tests/peers/http.rs` compares the rest with a real
 //! etcd.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use axum::routing::post;
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use kvd_member::budget::Budgets;
 use kvd_proto::etcdserverpb as pb;
 use prost::Message;
 use tower::ServiceExt;
@@ -28,7 +32,9 @@ fn failing(code: &'static str) -> Router {
 
 async fn ask(grpc: Router, path: &str, body: &'static str) -> (u16, String) {
     let request = Request::post(path).body(Body::from(body)).unwrap();
-    let answer = router(grpc, 100).oneshot(request).await.unwrap();
+    let budgets = Arc::new(Budgets::new(1 << 20, Duration::ZERO));
+    let intake = Intake { budgets, bytes_max: 100, txn_parts_max: Some(1) };
+    let answer = router(grpc, intake).oneshot(request).await.unwrap();
     let status = answer.status().as_u16();
     let body = answer.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
@@ -44,6 +50,47 @@ async fn a_stream_that_fails_ends_with_an_error() {
     assert_eq!(ask(failing("0"), "/v3/watch", watch).await, (200, result.to_owned()));
     let (status, _) = ask(failing("14"), "/v3/kv/put", "{}").await;
     assert_eq!(status, 503, "one answer is told when it is whole");
+}
+
+/// The library, which converts whole messages, is the model.
+#[tokio::test]
+async fn a_large_answer_is_the_same_text_however_it_is_cut() {
+    use pb::response_op::Response::{ResponseRange, ResponseTxn};
+    let kv = |bytes| kvd_proto::mvccpb::KeyValue {
+        key: "k".into(),
+        value: (0..=255).cycle().take(bytes).collect(),
+        lease: -1,
+        ..Default::default()
+    };
+    let whole = answers::WHOLE_BYTES;
+    let kvs = [0, 1, whole - 9, whole, whole + 1, 2 * whole, 3 * whole + 2].map(kv).to_vec();
+    let range = pb::RangeResponse { header: Some(Default::default()), kvs, more: true, count: 7 };
+    let op = |response| pb::ResponseOp { response: Some(response) };
+    let responses = vec![op(ResponseRange(range)), op(ResponseRange(Default::default()))];
+    let inner = pb::TxnResponse { header: None, succeeded: true, responses };
+    let responses = vec![op(ResponseTxn(inner.clone())), op(ResponseTxn(inner))];
+    let message = pb::TxnResponse { responses, ..Default::default() }.encode_to_vec();
+    let expected =
+        json::write(&targets()["kv/txn"].method.output(), message.clone().into(), "", "");
+    let (framed, expected) = (call::framed(&message).unwrap(), expected.unwrap());
+    for piece in [997, 256 << 10, framed.len()] {
+        let pieces: Vec<Bytes> = framed.chunks(piece).map(|it| framed.slice_ref(it)).collect();
+        let answer = move || async move {
+            let ok = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
+            let frames = pieces.into_iter().map(Frame::data).chain([Frame::trailers(ok)]);
+            Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))
+        };
+        let grpc = Router::new().route("/{service}/{method}", post(answer));
+        let (status, text) = ask(grpc, "/v3/kv/txn", "{}").await;
+        assert!(status == 200 && text.as_bytes() == expected, "in pieces of {piece}");
+    }
+}
+
+#[tokio::test]
+async fn a_body_with_too_many_objects_is_not_parsed() {
+    let (status, text) =
+        ask(failing("0"), "/v3/kv/txn", r#"{"success":[{},{},{},{},{},{},{}]}"#).await;
+    assert!(status == 400 && text.contains("too many operations"), "{text}");
 }
 
 #[tokio::test]

@@ -86,10 +86,13 @@ pub(crate) fn compact(request: pb::CompactionRequest) -> Compact {
     Compact { revision: request.revision }
 }
 
-/// Whether a transaction needs no log entry: both branches have only reads, and no nested transactions.
+/// Whether a transaction needs no log entry: it has only reads, at any depth.
 pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
-    let mut ops = request.success.iter().chain(&request.failure);
-    ops.all(|op| matches!(&op.request, Some(OpRequest::RequestRange(_))))
+    request.success.iter().chain(&request.failure).all(|op| match &op.request {
+        Some(OpRequest::RequestRange(_)) => true,
+        Some(OpRequest::RequestTxn(nested)) => is_read_only(nested),
+        Some(OpRequest::RequestPut(_) | OpRequest::RequestDeleteRange(_)) | None => false,
+    })
 }
 
 /// Whether a read-only transaction may be answered from local state: it has reads, and all of them are serializable.

@@ -71,12 +71,12 @@ impl Recipes {
 
     /// Runs a transaction like a client.
     pub(super) async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        self.kv.txn(&self.caller, txn).await.map(tonic::Response::into_inner)
+        self.kv.txn(&self.caller, txn).await.map(|(answer, _share)| answer.into_inner())
     }
 
     /// A linearizable read.
     pub(super) async fn range(&self, range: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        self.kv.range(&self.caller, range).await?.into_message(&self.node).await
+        self.kv.range_decoded(&self.caller, range).await
     }
 
     /// A linearizable read for a caller that waits anyway. If there is no leader, it waits for one.
@@ -119,7 +119,7 @@ impl Recipes {
     /// Deletes one key.
     pub(super) async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
-        self.kv.delete_range(&self.caller, delete).await.map(tonic::Response::into_inner)
+        self.kv.delete_range(&self.caller, delete).await.map(|(answer, _share)| answer.into_inner())
     }
 
     /// Deletes a key if it is still the one that was created at this revision.

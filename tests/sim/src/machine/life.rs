@@ -184,6 +184,7 @@ impl Machine {
             client_urls: url(self.index, CLIENT_PORT),
             limits: NodeLimits {
                 request_bytes_max: 3 << 19,
+                answer_bytes_max: 128 << 20,
                 txn_ops_max: 128,
                 quota_bytes: 0,
                 clears_alarm: true,

@@ -10,6 +10,15 @@ pub(crate) struct Iter<'a, V, const MAX: usize> {
     /// The remaining children of each node above the leaf.
     pub(super) above: Vec<slice::Iter<'a, Child<V, MAX>>>,
     pub(super) leaf: slice::Iter<'a, (Arc<[u8]>, V)>,
+    /// Whether to leave out nodes without a live entry.
+    pub(super) skips_dead: bool,
+}
+
+impl<V, const MAX: usize> Iter<'_, V, MAX> {
+    /// Leaves out whole nodes of dead entries. Dead entries next to live ones are still returned.
+    pub(crate) fn skipping_dead_nodes(self, skips_dead: bool) -> Self {
+        Self { skips_dead, ..self }
+    }
 }
 
 impl<'a, V, const MAX: usize> Iterator for Iter<'a, V, MAX> {
@@ -20,7 +29,8 @@ impl<'a, V, const MAX: usize> Iterator for Iter<'a, V, MAX> {
             if let Some((key, value)) = self.leaf.next() {
                 return Some((key, value));
             }
-            match self.above.last_mut()?.next().map(|child| &child.node) {
+            let next = self.above.last_mut()?.find(|child| !self.skips_dead || child.live > 0);
+            match next.map(|child| &child.node) {
                 Some(Node::Leaf(entries)) => self.leaf = entries.iter(),
                 Some(Node::Inner(children)) => self.above.push(children.iter()),
                 None => {

@@ -136,7 +136,13 @@ async fn a_received_state_is_not_live_before_the_log_is_durable() {
     let fatal = Box::new(|reason| panic!("{reason}"));
     let samples = crate::apply::state_samples::Samples::new(1024);
     let meters = kvd_telemetry::metrics::Meters::default().apply;
-    let followers = crate::apply::Followers { leases, samples, meters, traces: Default::default() };
+    let followers = crate::apply::Followers {
+        leases,
+        samples,
+        meters,
+        traces: Default::default(),
+        budgets: crate::budget::Budgets::for_tests(),
+    };
     let applier =
         Applier::start(threads, open(&stores), send, Rhythm::alone(u64::MAX), fatal, followers)
             .unwrap();

@@ -178,7 +178,8 @@ fn reads_are_told_from_writes() {
     assert!(is_read_only(&mixed));
     assert!(!is_read_only(&of(vec![put_op("a")])));
     let nested = of(vec![txn_op_of(pb::TxnRequest::default())]);
-    assert!(!is_read_only(&nested));
+    assert!(is_read_only(&nested) && !is_serializable(&nested));
+    assert!(!is_read_only(&of(vec![txn_op_of(of(vec![put_op("a")]))])));
 }
 
 #[test]

@@ -47,8 +47,13 @@ impl Scene {
         let leases = LeaseClock::new(std::time::Duration::from_secs(1));
         let (threads, samples) = (Threads::Simulated, Samples::new(u64::MAX));
         let meters = Meters::default();
-        let followers =
-            Followers { leases, samples, meters: meters.apply, traces: Default::default() };
+        let followers = Followers {
+            leases,
+            samples,
+            meters: meters.apply,
+            traces: Default::default(),
+            budgets: crate::budget::Budgets::for_tests(),
+        };
         let applier =
             Applier::start(threads, state, send, Rhythm::alone(u64::MAX), fatal, followers)
                 .unwrap();

@@ -1,0 +1,104 @@
+//! Tells what the state machine would do with a proposal, so that a request that it would refuse stays out of the log,
+//! and the memory for an answer can be reserved before the write happens.
+//!
+//! This decides nothing for good: other entries can come first, and the state machine checks again.
+
+use bytes::Bytes;
+
+use super::{Access, ReadError, View};
+use crate::admission::{check_alarms, check_rights, forbidden_key};
+use crate::auth::{Auth, AuthError, Need};
+use crate::command::{Actor, Command, Proposal};
+use crate::ids::{LeaseId, LogId};
+use crate::mutants::{Mutant, active};
+use crate::mvcc::answer::{Answers, Op};
+use crate::mvcc::read::Reader;
+use crate::mvcc::write::check_put;
+use crate::mvcc::{compact, txn};
+use crate::outcome::{Applied, Rejection};
+use crate::query::QueryResult;
+use crate::range::KeyRange;
+use crate::state::{leases, requests};
+
+impl View {
+    /// Refuses a command that the state machine would refuse in this View. The View's meter counts what applying it and
+    /// its answer would cost.
+    pub fn foresee(&self, proposal: &Proposal, access: Access) -> QueryResult<()> {
+        let (command, reader) = (&proposal.command, self.reader(access));
+        let admitted = check_alarms(&self.parts.tables, command)
+            .and_then(|()| Ok(self.permits(proposal.actor.as_ref(), command)?));
+        if admitted.is_err() {
+            return Ok(admitted);
+        }
+        Ok(match command {
+            // These mutants show only if a refused command reaches the log.
+            Command::Put(_) if active(Mutant::ChecksSkipped) => Ok(()),
+            Command::Put(put) => match check_put(&reader, put) {
+                Ok(()) => Ok(weigh(&reader, &[Op::Put(put)])?),
+                refused => refused,
+            },
+            Command::DeleteRange(delete) => Ok(weigh(&reader, &[Op::DeleteRange(delete)])?),
+            Command::Txn(txn) => match txn::plan(&reader, txn)? {
+                Ok(plan) => Ok(weigh(&reader, &plan.ops)?),
+                // Leases are read as they are now. If keys have changed since this View, the comparisons may now choose
+                // a branch without that lease.
+                Err(Rejection::LeaseNotFound) if !reader.sees_newest() => Ok(()),
+                Err(rejection) => Err(rejection),
+            },
+            Command::Compact(it) => {
+                compact::check(*it, self.revision(), self.compacted()).map(drop)
+            }
+            Command::LeaseGrant(grant) => leases::check_grant(&self.parts.shared, *grant),
+            Command::LeaseRevoke(revoke) => {
+                self.lease_terms(revoke.id).map(drop).ok_or(Rejection::LeaseNotFound)
+            }
+            Command::Auth(change) => {
+                let changed = Auth::clone(self.auth()).change(change, self.at().index.next());
+                changed.map(drop).map_err(Rejection::from)
+            }
+            Command::LeaseExpire(_)
+            | Command::LeaseRenew(_)
+            | Command::LeaseRemaining(_)
+            | Command::Alarm(_)
+            | Command::Publish(_)
+            | Command::ClusterVersion(_)
+            | Command::Downgrade(_)
+            | Command::ReserveSeat(_) => Ok(()),
+        })
+    }
+
+    /// Refuses a command that the user has no right to.
+    pub fn permits(&self, actor: Option<&Actor>, command: &Command) -> Result<(), AuthError> {
+        check_rights(self.auth(), &self.parts.shared, actor, command)
+    }
+
+    /// The first key of a lease to which the user lacks this right.
+    pub fn forbidden_key(
+        &self,
+        actor: &Actor,
+        lease: LeaseId,
+        right: fn(KeyRange) -> Need,
+    ) -> Option<Bytes> {
+        forbidden_key(self.auth(), &self.parts.shared, actor, lease, right)
+    }
+
+    /// The remembered answer, if a request with the proposal's id was applied; an error if the id would be refused.
+    ///
+    /// Sessions are read as they are now, so the answer can name an entry that is not visible yet.
+    pub fn recall(&self, proposal: &Proposal) -> QueryResult<Option<Applied>> {
+        let Some(id) = proposal.request_id else { return Ok(Ok(None)) };
+        let id = requests::owned(self.auth(), id, proposal.actor.as_ref());
+        Ok(match id.and_then(|id| self.parts.sessions.lock().recall(id)) {
+            Ok(Some((answer, index))) => {
+                Ok(Some(requests::repeated(answer, LogId { index, ..self.at() })?))
+            }
+            Ok(None) => Ok(None),
+            Err(rejection) => Err(rejection),
+        })
+    }
+}
+
+/// Counts the cost of the operations' answers, as far as it can be known before any of them has written.
+fn weigh(reader: &Reader<'_>, ops: &[Op<'_>]) -> Result<(), ReadError> {
+    ops.iter().try_for_each(|op| Answers::default().select(reader, *op))
+}

@@ -1,0 +1,359 @@
+//! The memory that clients' requests and answers may take on this member. A request takes its share before the memory is
+//! allocated, waits if there is none, and is refused after the request timeout.
+//!
+//! Budgets are taken in the order of the fields of [`Budgets`], and no request waits twice for the same one while it
+//! holds a share of it. So those who wait cannot block each other for ever.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvd_core::limits::{ANSWER_BYTES_AHEAD, TXN_WORK_MAX};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use crate::Client;
+use crate::limits::{
+    BRIEF_WORK, DECODED_BYTES, MEDIUM_SHARES_BYTES, RECEIVED_BYTES, SMALL_SHARE_BYTES,
+    SMALL_SHARES_BYTES, STALL_BYTES_PER_SECOND, STALL_GRACE, UNCOUNTED_BYTES, WAITING_BYTES,
+};
+use crate::node::Unavailable;
+use crate::shutdown::Shutdown;
+
+/// How often a waiting request looks for stalled clients.
+const LOOK: Duration = Duration::from_millis(250);
+
+/// A step that takes longer than this is followed by a pause of its own length.
+const STEP_WITHOUT_PAUSE: Duration = Duration::from_millis(2);
+
+/// All budgets of a member.
+#[derive(Debug)]
+pub struct Budgets {
+    /// The bytes that connections buffer for requests which wait for `received` or `decoded`. Nothing waits for it.
+    pub waiting: Budget,
+    /// Large messages as they arrive.
+    pub received: Budget,
+    /// Requests from their decompression or decoding until they are answered.
+    pub decoded: Budget,
+    /// Answers, until they are sent.
+    pub answers: Budget,
+    /// The work of expensive writes that this member has proposed. Cheap writes wait in the log for no more than that.
+    pub(crate) applying: Budget,
+    /// Answers of writes that no share of `answers` covers: on the leader, and if they have grown since they were
+    /// foreseen. Nothing waits for it.
+    pub(crate) committed: Budget,
+    /// The most memory of one answer.
+    pub answer_bytes_max: u64,
+    /// When the next long step may begin.
+    next_step: tokio::sync::Mutex<Instant>,
+}
+
+impl Budgets {
+    /// `patience` is how long a request waits for a share.
+    pub fn new(answer_bytes_max: u64, patience: Duration) -> Self {
+        let single = |uncounted, bytes| Budget::new(patience, uncounted, &[(u64::MAX, bytes)]);
+        let by_size = |large_bytes| {
+            let classes = [
+                (SMALL_SHARE_BYTES, SMALL_SHARES_BYTES),
+                (ANSWER_BYTES_AHEAD, MEDIUM_SHARES_BYTES),
+                (u64::MAX, large_bytes),
+            ];
+            Budget::new(patience, UNCOUNTED_BYTES, &classes)
+        };
+        Self {
+            waiting: single(UNCOUNTED_BYTES, WAITING_BYTES),
+            received: by_size(RECEIVED_BYTES),
+            decoded: by_size(DECODED_BYTES),
+            answers: by_size(answer_bytes_max.saturating_mul(2)),
+            applying: single(BRIEF_WORK, TXN_WORK_MAX),
+            committed: single(UNCOUNTED_BYTES, answer_bytes_max.saturating_mul(2)),
+            answer_bytes_max,
+            next_step: tokio::sync::Mutex::new(Instant::now()),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_tests() -> Arc<Self> {
+        Arc::new(Self::new(1 << 20, Duration::ZERO))
+    }
+
+    /// Takes a share for a request. `buffered` is what the request holds beyond its shares while it waits.
+    pub async fn admit(
+        &self,
+        budget: &Budget,
+        bytes: u64,
+        buffered: u64,
+    ) -> Result<Share, Unavailable> {
+        if let Some(share) = budget.try_take(bytes) {
+            return Ok(share);
+        }
+        let _waiting = self.waiting.try_take(buffered).ok_or(Unavailable::TooManyRequests)?;
+        budget.take(bytes).await
+    }
+
+    /// Runs a step that keeps this thread busy for milliseconds, such as unpacking a large message. Such steps take
+    /// turns, and other requests run between them.
+    pub async fn long_step<T>(&self, step: impl FnOnce() -> T) -> T {
+        let mut next = self.next_step.lock().await;
+        if Instant::now() < *next {
+            tokio::time::sleep_until(*next).await;
+        }
+        tokio::task::yield_now().await;
+        let begun = Instant::now();
+        let result = step();
+        let took = begun.elapsed();
+        if took > STEP_WITHOUT_PAUSE {
+            *next = begun + 2 * took;
+        }
+        result
+    }
+}
+
+/// Bytes that requests share. Each class of sizes has a pool of its own, so small requests never wait for large ones.
+#[derive(Clone, Debug)]
+pub struct Budget {
+    patience: Duration,
+    /// Shares up to this size are not counted: their call takes more memory than they do.
+    uncounted_bytes: u64,
+    /// By the size of their shares; the last one takes every size.
+    pools: Arc<[Arc<Pool>]>,
+}
+
+#[derive(Debug)]
+struct Pool {
+    share_bytes_max: u64,
+    /// The unit of permits is 1 KiB, because a semaphore hands out at most 2³² at once.
+    permits: u32,
+    free: Arc<Semaphore>,
+    waits: Mutex<Waits>,
+}
+
+/// The shares that wait for their clients, by the time from which a client counts as stalled.
+#[derive(Debug, Default)]
+struct Waits {
+    clients: BTreeMap<WaitId, Hangup>,
+    count: u64,
+}
+
+type WaitId = (Instant, u64);
+
+impl Budget {
+    /// `classes` has the largest share and the bytes of each pool.
+    pub(crate) fn new(patience: Duration, uncounted_bytes: u64, classes: &[(u64, u64)]) -> Self {
+        let pools = classes.iter().map(|&(share_bytes_max, bytes)| {
+            let permits = permits(bytes);
+            let free = Arc::new(Semaphore::new(permits as usize));
+            Arc::new(Pool { share_bytes_max, permits, free, waits: Mutex::default() })
+        });
+        Self { patience, uncounted_bytes, pools: pools.collect() }
+    }
+
+    /// A share, if it is free now and no request waits for one.
+    pub fn try_take(&self, bytes: u64) -> Option<Share> {
+        let Some((pool, permits)) = self.pool(bytes) else { return Some(Share::default()) };
+        let permit = Arc::clone(&pool.free).try_acquire_many_owned(permits).ok()?;
+        Some(Share::of(pool, permit))
+    }
+
+    /// Waits for a share. Meanwhile it ends the connections of clients that keep theirs by stalling.
+    pub async fn take(&self, bytes: u64) -> Result<Share, Unavailable> {
+        if let Some(share) = self.try_take(bytes) {
+            return Ok(share);
+        }
+        // Boxed, so that the future of each request stays small.
+        Box::pin(self.wait(bytes)).await
+    }
+
+    async fn wait(&self, bytes: u64) -> Result<Share, Unavailable> {
+        let Some((pool, permits)) = self.pool(bytes) else { return Ok(Share::default()) };
+        let deadline = Instant::now() + self.patience;
+        let mut permit = std::pin::pin!(Arc::clone(&pool.free).acquire_many_owned(permits));
+        while Instant::now() < deadline {
+            pool.end_stalled();
+            if let Ok(Ok(permit)) = timeout(LOOK, permit.as_mut()).await {
+                return Ok(Share::of(pool, permit));
+            }
+        }
+        Err(Unavailable::TooManyRequests)
+    }
+
+    /// The largest share that is free now.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let free = self.pools.last().map_or(0, |pool| pool.free.available_permits());
+        (free as u64 * 1024).max(self.uncounted_bytes)
+    }
+
+    /// The pool and the permits of a share that is counted. A request that is larger than its pool runs alone.
+    fn pool(&self, bytes: u64) -> Option<(&Arc<Pool>, u32)> {
+        if bytes <= self.uncounted_bytes {
+            return None;
+        }
+        let pool = self.pools.iter().find(|pool| bytes <= pool.share_bytes_max)?;
+        Some((pool, permits(bytes).min(pool.permits)))
+    }
+}
+
+fn permits(bytes: u64) -> u32 {
+    u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
+}
+
+impl Pool {
+    fn waits(&self) -> MutexGuard<'_, Waits> {
+        // A panic aborts the process, so the content is always whole.
+        self.waits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn end_stalled(&self) {
+        let (mut waits, now) = (self.waits(), Instant::now());
+        while let Some(first) = waits.clients.first_entry()
+            && first.key().0 <= now
+        {
+            first.remove().0.begin();
+        }
+    }
+}
+
+/// Ends a client's connection. It does not distinguish clients, so all are equal.
+#[derive(Clone, Debug, Default)]
+pub struct Hangup(pub Shutdown);
+
+impl PartialEq for Hangup {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Hangup {}
+
+/// A part of a budget, which is free again when this is dropped.
+#[derive(Debug, Default)]
+pub struct Share(Option<Taken>);
+
+#[derive(Debug)]
+struct Taken {
+    pool: Arc<Pool>,
+    permit: OwnedSemaphorePermit,
+    wait: Option<WaitId>,
+}
+
+impl Share {
+    fn of(pool: &Arc<Pool>, permit: OwnedSemaphorePermit) -> Self {
+        Self(Some(Taken { pool: Arc::clone(pool), permit, wait: None }))
+    }
+
+    /// The bytes that are counted.
+    pub fn bytes(&self) -> u64 {
+        self.0.as_ref().map_or(0, |taken| taken.permit.num_permits() as u64 * 1024)
+    }
+
+    /// Gives back all but this many bytes.
+    pub fn shrink(&mut self, bytes: u64) {
+        if let Some(Taken { permit, .. }) = &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(permits(bytes) as usize)));
+        }
+    }
+
+    /// From now on, the share ends when the client has sent or received this many bytes. If that takes too long while
+    /// other requests wait, the client's connection is ended. Without a client, this takes back the last call.
+    pub fn wait_for(&mut self, client: Option<&Client>, bytes: u64) {
+        let Some(Taken { pool, wait, .. }) = &mut self.0 else { return };
+        if wait.is_none() && client.is_none() {
+            return;
+        }
+        let mut waits = pool.waits();
+        if let Some(before) = wait.take() {
+            waits.clients.remove(&before);
+        }
+        if let Some(client) = client {
+            let allowed = STALL_GRACE + Duration::from_secs(bytes / STALL_BYTES_PER_SECOND);
+            waits.count += 1;
+            let id = (Instant::now() + allowed, waits.count);
+            waits.clients.insert(id, client.hangup.clone());
+            *wait = Some(id);
+        }
+    }
+
+    /// The same bytes, which keep this share until the last slice of them is dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        if self.0.is_some() { holding(bytes, self) } else { bytes }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.wait_for(None, 0);
+    }
+}
+
+/// The same bytes, which keep `held` until the last slice of them is dropped. The HTTP library queues what it cannot
+/// send yet, so only the bytes themselves know when their memory is free.
+pub fn holding(bytes: Bytes, held: impl Send + 'static) -> Bytes {
+    struct Holding<T>(Bytes, T);
+
+    impl<T> AsRef<[u8]> for Holding<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+
+    Bytes::from_owner(Holding(bytes, held))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(7);
+
+    fn budget() -> Budget {
+        Budget::new(PATIENCE, 1 << 10, &[(4 << 10, 8 << 10), (u64::MAX, 64 << 10)])
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_and_is_then_refused_while_smaller_ones_pass() {
+        let budget = budget();
+        let whole = budget.take(1 << 30).await.unwrap();
+        assert_eq!(
+            (whole.bytes(), budget.take(4 << 10).await.unwrap().bytes()),
+            (64 << 10, 4 << 10)
+        );
+        let begun = Instant::now();
+        assert_eq!(budget.take(5 << 10).await.unwrap_err(), Unavailable::TooManyRequests);
+        assert_eq!(begun.elapsed(), PATIENCE);
+        let mut waiting = Box::pin(budget.take(5 << 10));
+        assert!((&mut waiting).now_or_never().is_none());
+        drop(whole);
+        assert_eq!(waiting.await.unwrap().bytes(), 5 << 10);
+    }
+
+    #[tokio::test]
+    async fn bytes_keep_their_share() {
+        let budget = budget();
+        let mut share = budget.try_take(64 << 10).unwrap();
+        share.shrink(60 << 10);
+        let slice = share.attach(Bytes::from_static(b"answer")).slice(1..2);
+        assert_eq!(budget.free_bytes(), 4 << 10);
+        drop(slice);
+        assert_eq!(budget.free_bytes(), 64 << 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_client_is_cut_off_only_for_a_request_that_waits() {
+        let (budget, stalled, done) = (budget(), Client::default(), Client::default());
+        let [mut first, mut second] = [(); 2].map(|()| budget.try_take(32 << 10).unwrap());
+        first.wait_for(Some(&stalled), 32 << 10);
+        second.wait_for(Some(&done), 32 << 10);
+        second.wait_for(None, 0);
+        tokio::time::advance(10 * STALL_GRACE).await;
+        assert!(!stalled.hangup.0.is_begun());
+        let connection = async {
+            stalled.hangup.0.begun().await;
+            drop(first);
+        };
+        let (share, ()) = tokio::join!(budget.take(32 << 10), connection);
+        assert!(share.is_ok() && !done.hangup.0.is_begun());
+    }
+}

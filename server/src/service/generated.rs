@@ -1,0 +1,105 @@
+//! Calls the services that tonic generates. They get only messages that were admitted and unpacked here, because tonic
+//! knows no budget, and reads only the first member of a gzip stream.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http::request::Parts;
+use http_body::Body as HttpBody;
+use http_body_util::BodyExt as _;
+use kvd_member::budget::{Budgets, Share};
+use kvd_member::node::Unavailable;
+use kvd_member::{Caller, Client};
+use kvd_telemetry::metrics::GrpcMethod;
+use tonic::Status;
+use tower::ServiceExt as _;
+
+use super::limits::SMALL_MESSAGE_BYTES;
+use super::messages::prefix;
+use super::request_message::Incoming;
+use super::status;
+
+/// Methods that change nothing, and whose answers grow with the state.
+const LISTS: [&str; 6] =
+    ["LeaseTimeToLive", "LeaseLeases", "UserList", "UserGet", "RoleList", "RoleGet"];
+
+/// Answers a call.
+pub(super) async fn answer<B>(
+    services: &Router,
+    budgets: &Budgets,
+    method: &GrpcMethod,
+    caller: Caller,
+    mut head: Parts,
+    incoming: Incoming<B>,
+) -> Result<Response, Status>
+where
+    B: HttpBody<Data = Bytes, Error = axum::Error> + Unpin + Send + 'static,
+{
+    let client = caller.client.clone();
+    head.extensions.insert(caller);
+    head.headers.remove("grpc-encoding");
+    let (body, _share) = if method.kind == "bidi_stream" {
+        (messages(incoming, client.clone()), Share::default())
+    } else {
+        let (message, mut share) = incoming.only().await?;
+        // A call can wait for a lock as long as its client likes.
+        share.wait_for(client.as_deref(), message.len() as u64);
+        (Body::from_stream(stream::iter(framed(message))), share)
+    };
+    let Ok(response) = services.clone().oneshot(Request::from_parts(head, body)).await;
+    match LISTS.contains(&method.name) {
+        true => covered(response, budgets, client.as_deref()).await,
+        false => Ok(response),
+    }
+}
+
+fn framed(message: Bytes) -> [Result<Bytes, Status>; 2] {
+    [Ok(Bytes::copy_from_slice(&prefix(message.len() as u64))), Ok(message)]
+}
+
+/// The messages of a stream. Each keeps its share until the service asks for the next one.
+fn messages<B>(incoming: Incoming<B>, client: Option<Arc<Client>>) -> Body
+where
+    B: HttpBody<Data = Bytes, Error = axum::Error> + Unpin + Send + 'static,
+{
+    let shares = (Share::default(), Share::default());
+    let messages = stream::try_unfold((incoming, client, shares), |state| async move {
+        let (mut incoming, client, (mut largest, last)) = state;
+        // tonic keeps a buffer for the largest message until the stream ends.
+        if last.bytes() > largest.bytes().max(4 * SMALL_MESSAGE_BYTES as u64) {
+            largest = last;
+        } else {
+            drop(last);
+        }
+        let Some((message, mut share)) = incoming.next().await? else { return Ok(None) };
+        share.wait_for(client.as_deref(), message.len() as u64);
+        let next = (stream::iter(framed(message)), (incoming, client, (largest, share)));
+        Ok::<_, Status>(Some(next))
+    });
+    Body::from_stream(messages.try_flatten())
+}
+
+/// Counts an answer that is built already against the budget, or refuses the call.
+async fn covered(
+    response: Response,
+    budgets: &Budgets,
+    client: Option<&Client>,
+) -> Result<Response, Status> {
+    let (head, mut body) = response.into_parts();
+    let Some(Ok(mut first)) = body.frame().await else {
+        return Ok(Response::from_parts(head, body));
+    };
+    if let Some(message) = first.data_mut() {
+        let share = budgets.answers.try_take(message.len() as u64);
+        let mut share = share.ok_or_else(|| status::unavailable(Unavailable::TooManyRequests))?;
+        share.wait_for(client, message.len() as u64);
+        *message = share.attach(std::mem::take(message));
+    }
+    let frames = stream::iter([Ok(first)]).chain(http_body_util::BodyStream::new(body));
+    Ok(Response::from_parts(head, Body::new(http_body_util::StreamBody::new(frames))))
+}

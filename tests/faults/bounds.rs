@@ -1,0 +1,175 @@
+//! Requests that ask for more memory or work than a member has. `tests/lab/floods.rs` sends such requests from a thousand
+//! connections.
+
+use anyhow::{Context as _, ensure};
+use futures_util::future::try_join_all;
+use kvd_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget};
+use kvd_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvd_client::proto::etcdserverpb::request_op::Request as Op;
+use kvd_client::proto::etcdserverpb::{Compare, LeaseGrantRequest, RangeRequest, TxnRequest};
+use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait;
+use kvd_tests::fault::bulk::fill;
+use kvd_tests::fault::caller::Caller;
+use kvd_tests::http;
+use kvd_tests::process::peak_resident_bytes;
+use kvd_tests::raw::{Call, Connection, finish, prefix, put, txn};
+use tonic::Status;
+
+fn ask(caller: &Caller, url: &str, call: &Call) -> anyhow::Result<Result<usize, Status>> {
+    caller.run(|_| async { Connection::open(url).await?.call(call).await })
+}
+
+fn ensure_refused(answer: Result<usize, Status>, text: &str) -> anyhow::Result<()> {
+    ensure!(answer.as_ref().is_err_and(|it| it.message().contains(text)), "{answer:?}");
+    Ok(())
+}
+
+#[test]
+fn a_transaction_that_asks_for_too_much_is_refused_and_changes_nothing() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    fill(&caller, "key", 300, 10_000)?;
+    let ranges = |count| vec![Op::RequestRange(prefix("key")); count];
+    let writing = |ops: Vec<Op>| txn([Op::RequestPut(put("written", 1))].into_iter().chain(ops));
+    let compare = Compare {
+        key: "key".into(),
+        range_end: "kez".into(),
+        target: CompareTarget::Value.into(),
+        result: CompareResult::Greater.into(),
+        target_union: None,
+    };
+    let tree =
+        (0..4).fold(Op::RequestRange(prefix("x")), |op, _| Op::RequestTxn(txn(vec![op; 16])));
+    for url in cluster.endpoints() {
+        for (request, text) in [
+            (txn(ranges(127)), "--max-response-bytes"),
+            (writing(ranges(127)), "--max-response-bytes"),
+            (TxnRequest { compare: vec![compare.clone(); 127], ..writing(vec![]) }, "split it"),
+            (writing(vec![tree.clone()]), "too many operations"),
+        ] {
+            ensure_refused(ask(&caller, &url, &Call::new("KV/Txn", &request))?, text)?;
+        }
+    }
+    ensure!(caller.get("written")?.is_none());
+    for url in cluster.endpoints() {
+        let request = TxnRequest { compare: vec![compare.clone()], ..writing(ranges(3)) };
+        ensure!(ask(&caller, &url, &Call::new("KV/Txn", &request))?? > 9_000_000);
+    }
+    for member in cluster.members() {
+        let peak = peak_resident_bytes(member.pid())?;
+        ensure!(peak < 250 << 20, "{} took {peak} bytes", member.name());
+    }
+    caller.ensure_same_hashes()
+}
+
+/// Its ranges read its own put, which no member can foresee.
+#[test]
+fn a_write_whose_answer_outgrows_the_memory_is_reported_as_applied() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(
+        &Program::kvd()?,
+        1,
+        &["--max-response-bytes=1000000".to_owned()],
+    )?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    let ops = |key, count| {
+        [vec![Op::RequestPut(put(key, 100_000))], vec![Op::RequestRange(prefix(key)); count]]
+    };
+    ensure!(ask(&caller, url, &Call::new("KV/Txn", &txn(ops("few", 3).concat())))?? > 300_000);
+    let answer = ask(&caller, url, &Call::new("KV/Txn", &txn(ops("many", 100).concat())))?;
+    let revision = caller.get("many")?.context("it was applied")?.mod_revision;
+    ensure_refused(answer, &format!("request was applied at revision {revision}"))
+}
+
+#[test]
+fn ranges_that_are_sent_in_pieces_need_no_memory_of_their_size() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(
+        &Program::kvd()?,
+        1,
+        &["--max-response-bytes=2000000".to_owned()],
+    )?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    fill(&caller, "key", 300, 10_000)?;
+    let sorted = |target: SortTarget, limit| RangeRequest {
+        sort_target: target.into(),
+        sort_order: SortOrder::Descend.into(),
+        limit,
+        ..prefix("key")
+    };
+    for (method, request, bytes_min) in [
+        ("KV/Range", prefix("key"), 3_000_000),
+        ("KV/RangeStream", prefix("key"), 3_000_000),
+        ("KV/Range", sorted(SortTarget::Mod, 0), 3_000_000),
+        ("KV/Range", sorted(SortTarget::Value, 10), 100_000),
+    ] {
+        let answer = ask(&caller, url, &Call::new(method, &request))?;
+        ensure!(answer.as_ref().is_ok_and(|bytes| *bytes > bytes_min), "{request:?}: {answer:?}");
+    }
+    let by_value = Call::new("KV/Range", &sorted(SortTarget::Value, 0));
+    ensure_refused(ask(&caller, url, &by_value)?, "--max-response-bytes")?;
+    let json = http::ask(url, "POST", "/v3/kv/range", r#"{"key":"a2V5","range_end":"a2V6"}"#)?.body;
+    let json: serde_json::Value = serde_json::from_str(&json)?;
+    ensure!(json["kvs"].as_array().map(Vec::len) == Some(300) && json["count"] == "300");
+    Ok(())
+}
+
+#[test]
+fn a_client_that_takes_no_answers_keeps_others_waiting_only_for_a_while() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(
+        &Program::kvd()?,
+        1,
+        &["--max-response-bytes=2000000".to_owned()],
+    )?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    fill(&caller, "key", 80, 10_000)?;
+    let large = Call::new("KV/Txn", &txn([Op::RequestRange(prefix("key"))]));
+    // Two such answers take the whole budget.
+    let stalled = caller.run(|_| async {
+        let connection = Connection::open(url).await?;
+        anyhow::Ok([connection.begin(&large).await?.await?, connection.begin(&large).await?.await?])
+    })?;
+    ensure!(caller.get("key0000001")?.is_some(), "a small answer does not wait");
+    wait::until("the large answer is sent", || Ok(ask(&caller, url, &large)?.is_ok()))?;
+    cluster.members()[0].wait_log("closed the connection of a client that stalls")?;
+    drop(stalled);
+    Ok(())
+}
+
+/// Together they have many times the memory that the member takes. Those that are not compressed must also get through
+/// the flow control of one connection while most of them wait.
+#[test]
+fn many_large_requests_at_once_take_turns() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    let plain = Call::new(
+        "KV/Range",
+        &RangeRequest { key: vec![b'k'; 1_500_000].into(), ..Default::default() },
+    );
+    for call in [plain.clone().gzip(usize::MAX)?, plain] {
+        let answers = caller.run(|_| async {
+            let connection = Connection::open(url).await?;
+            let begun = try_join_all((0..250).map(|_| connection.begin(&call))).await?;
+            try_join_all(begun.into_iter().map(finish)).await
+        })?;
+        // On a busy machine the last ones wait too long.
+        ensure!(answers.iter().filter(|answer| answer.is_ok()).count() > 50, "{answers:?}");
+        for refused in answers.into_iter().filter(Result::is_err) {
+            ensure_refused(refused, "etcdserver: too many requests")?;
+        }
+    }
+    let peak = peak_resident_bytes(cluster.members()[0].pid())?;
+    ensure!(peak < 300 << 20, "{peak} bytes");
+    Ok(())
+}
+
+#[test]
+fn a_message_of_several_gzip_members_is_read_whole() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    // The first member of each is a valid message by itself.
+    ask(&caller, url, &Call::new("KV/Put", &put("k", 9)).gzip(3)?)??;
+    ensure!(caller.get("k")?.is_some_and(|kv| kv.value.len() == 9));
+    let grant = Call::new("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 99, id: 7 }).gzip(2)?;
+    ask(&caller, url, &grant)??;
+    ensure_refused(ask(&caller, url, &grant)?, "lease already exists")
+}
