@@ -19,6 +19,7 @@ mod mistakes;
 mod one_history;
 mod opening;
 mod operator;
+mod parsers;
 mod peer_port;
 mod quota;
 mod reads;

@@ -12,8 +12,8 @@ use super::authority::Frames;
 /// Bytes read at a time while an incomplete frame is held back.
 const PIECE_BYTES: usize = 4096;
 
-/// Replaces invalid authorities in the bytes that are read from `io`.
-pub(super) struct Lenient<T> {
+/// Replaces invalid authorities in the bytes that are read from `io`. Public for its fuzz target only.
+pub struct Lenient<T> {
     io: T,
     frames: Frames,
     /// Checked bytes that were not yet read by the connection.
@@ -22,7 +22,7 @@ pub(super) struct Lenient<T> {
 
 impl<T> Lenient<T> {
     /// A connection on which frames begin after `preface` bytes.
-    pub(super) fn new(io: T, preface: usize) -> Self {
+    pub fn new(io: T, preface: usize) -> Self {
         Self { io, frames: Frames::after(preface), ready: Bytes::new() }
     }
 }

@@ -38,7 +38,8 @@ use self::begun::{Begun, HTTP2_PREFACE, Speech};
 use self::gathered::gathering;
 use self::guard::Admitted;
 pub use self::guard::{Endpoint, Guard};
-use self::lenient::Lenient;
+#[doc(hidden)]
+pub use self::lenient::Lenient;
 use self::members::Members;
 use self::services::Introducing;
 pub use self::services::{Answer, Services};
