@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
+use kvd_kit::cluster::{Cluster, memory_folder};
 use kvd_kit::running::Running;
 
 use crate::support::{KVCTL, connect, endpoint, kvctl, patient, start, works};
@@ -48,11 +48,12 @@ const NAMING: &[&str] = &[
 ];
 
 /// Starts a member with this name.
-fn named(name: &str, folder: &Path) -> Result<Cluster> {
-    let place = Place::new(folder.to_owned());
-    let flags =
-        [format!("--name={name}"), format!("--initial-cluster={name}={}", place.peer_url())];
-    Cluster::start_at(&Program::kvd()?, vec![place], &flags)
+fn named(name: &str) -> Result<Cluster> {
+    let mut cluster = start(1)?;
+    cluster.member(0).arguments_mut().push(format!("--name={name}"));
+    cluster.member(0).restart()?;
+    cluster.members()[0].wait_ready()?;
+    Ok(cluster)
 }
 
 /// What a command line writes to a terminal.
@@ -76,7 +77,7 @@ fn ensure_escaped(line: &str, shown: &str) -> Result<()> {
 #[test]
 fn a_terminal_shows_names_and_does_not_obey_them() -> Result<()> {
     let folder = memory_folder()?;
-    let cluster = named(NAME, folder.path())?;
+    let cluster = named(NAME)?;
     for line in NAMING {
         ensure_escaped(line, &on_terminal(&cluster, folder.path(), KVCTL.as_ref(), line)?)?;
     }
@@ -97,7 +98,7 @@ fn bash(script: &str) -> Result<String> {
 #[test]
 fn a_shell_reads_names_and_does_not_run_them() -> Result<()> {
     let (folder, first) = (memory_folder()?, "$(echo ran)`echo ran`");
-    let cluster = named(first, folder.path())?;
+    let cluster = named(first)?;
     let (own, url) = (cluster.members()[0].peer_url(), cluster.place()?.peer_url());
     let add = ["member", "add", NAME, "--learner", "--peer-urls", &url];
     let added = works(kvctl(&cluster).args(add))?;
