@@ -14,6 +14,7 @@ use super::description::Description;
 use crate::failure::Failure;
 use crate::global::{Format, Global};
 use crate::print::own_json;
+use crate::print::terminal::inline;
 
 /// Find what endangers the cluster, and the command that helps
 ///
@@ -75,7 +76,7 @@ fn text(findings: &[Finding]) -> String {
     }
     let paragraph = |Finding { is_problem, what, remedy }: &Finding| {
         let kind = if *is_problem { "problem" } else { "advice" };
-        format!("{kind}: {what}\n  {remedy}\n")
+        format!("{kind}: {}\n  {}\n", inline(what), inline(remedy))
     };
     findings.iter().map(paragraph).collect()
 }

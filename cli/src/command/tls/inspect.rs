@@ -54,7 +54,7 @@ impl Inspect {
         let shown: Vec<Shown<'_>> =
             found.iter().map(|(from, certificate)| Shown::of(from, certificate, now)).collect();
         Ok(Outcome::printed(if global.format != Format::Simple {
-            serde_json::to_string(&shown).unwrap_or_default() + "\n"
+            terminal::json(serde_json::to_string(&shown).unwrap_or_default()) + "\n"
         } else {
             shown.iter().map(Shown::to_text).collect()
         }))
