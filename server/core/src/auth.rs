@@ -212,6 +212,13 @@ impl Auth {
         self.roles.keys().map(String::as_str)
     }
 
+    /// Refuses a token from this revision if its user's password was set later: the token belongs to an earlier password,
+    /// or to an earlier user of the same name.
+    pub fn check_token(&self, actor: &Actor, password_at: u64) -> Result<(), AuthError> {
+        let is_old = self.user(&actor.user).is_some_and(|user| user.password_set > password_at);
+        if self.enabled && is_old { Err(AuthError::OldRevision) } else { Ok(()) }
+    }
+
     /// Whether the actor may do something that needs all of this.
     pub fn permits(&self, actor: &Actor, needs: &[Need]) -> Result<(), AuthError> {
         if !self.enabled || needs.is_empty() {

@@ -46,6 +46,9 @@ pub struct Proposal {
     /// The [work](crate::meter::Cost::work) beyond which a transaction is refused; `None` for no limit. Releases without
     /// this field cannot read a proposal that has it.
     pub work_max: Option<u64>,
+    /// If the user has a token, the revision of users and roles at which its password was in force. Releases without this
+    /// field cannot read a proposal that has it.
+    pub password_at: Option<u64>,
     /// The command.
     pub command: Command,
 }
@@ -319,7 +322,14 @@ pub struct ClusterVersion {
 impl Proposal {
     /// A command that the cluster itself sends.
     pub fn internal(command: Command) -> Self {
-        Self { trace: None, request_id: None, actor: None, work_max: None, command }
+        Self {
+            trace: None,
+            request_id: None,
+            actor: None,
+            work_max: None,
+            password_at: None,
+            command,
+        }
     }
 }
 

@@ -46,9 +46,16 @@ impl User {
     /// Refuses a token of an earlier password. Call it with the same users and roles by which the request's rights are
     /// judged, because a request may be served long after its token was checked.
     pub(crate) fn check_token(&self, auth: &Auth) -> Result<(), AuthError> {
-        let Self::LoggedIn { actor, password_at } = self else { return Ok(()) };
-        let is_old = auth.user(&actor.user).is_some_and(|user| user.password_set > *password_at);
-        if auth.enabled && is_old { Err(AuthError::OldRevision) } else { Ok(()) }
+        let token = self.actor().zip(self.password_at());
+        token.map_or(Ok(()), |(actor, password_at)| auth.check_token(actor, password_at))
+    }
+
+    /// The revision that the user's token belongs to, if there is a token.
+    pub(crate) fn password_at(&self) -> Option<u64> {
+        match self {
+            Self::LoggedIn { password_at, .. } => Some(*password_at),
+            Self::Own | Self::Anonymous | Self::Named(_) => None,
+        }
     }
 }
 

@@ -21,20 +21,35 @@ const TRACED: u8 = 2;
 /// Version of a proposal that starts with a limit on its work, and an optional trace.
 const BOUNDED: u8 = 3;
 
-/// The fields in front of a proposal that depend on its version: the limit on work, and the trace.
-type Head = (Option<u64>, Option<Trace>);
+/// Version of a proposal that starts with the revision of its token, an optional limit on work, and an optional trace.
+const LOGGED_IN: u8 = 4;
+
+/// The fields in front of a proposal that depend on its version.
+#[derive(Default)]
+struct Head {
+    password_at: Option<u64>,
+    work_max: Option<u64>,
+    trace: Option<Trace>,
+}
 
 /// Encodes a proposal for the log.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
     const USUAL_BYTES: usize = 1 << 10;
-    let version = match (proposal.work_max, proposal.trace) {
-        (Some(_), _) => BOUNDED,
-        (None, Some(_)) => TRACED,
-        (None, None) => VERSION,
+    let version = match (proposal.password_at, proposal.work_max, proposal.trace) {
+        (Some(_), _, _) => LOGGED_IN,
+        (None, Some(_), _) => BOUNDED,
+        (None, None, Some(_)) => TRACED,
+        (None, None, None) => VERSION,
     };
     let mut out = Writer::with_room(version, USUAL_BYTES);
+    if let Some(password_at) = proposal.password_at {
+        out.u64(password_at);
+        out.flag(proposal.work_max.is_some());
+    }
     if let Some(work_max) = proposal.work_max {
         out.u64(work_max);
+    }
+    if version >= BOUNDED {
         out.flag(proposal.trace.is_some());
     }
     if let Some(trace) = proposal.trace {
@@ -58,11 +73,11 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
 
 /// Decodes a proposal; its keys and values are slices of the input.
 pub fn decode_proposal(input: Bytes) -> Result<Proposal, DecodeError> {
-    let ((work_max, trace), mut input) = read_head(input)?;
+    let (Head { password_at, work_max, trace }, mut input) = read_head(input)?;
     let (request_id, actor) = (input.option(read_request_id)?, input.option(read_actor)?);
     let command = read_command(&mut input)?;
     input.finish()?;
-    Ok(Proposal { trace, request_id, actor, work_max, command })
+    Ok(Proposal { trace, request_id, actor, work_max, password_at, command })
 }
 
 /// The trace that an encoded proposal belongs to. For most, this reads one byte only.
@@ -71,8 +86,7 @@ pub fn trace(proposal: &Bytes) -> Option<Trace> {
     if proposal.first() == Some(&VERSION) {
         return None;
     }
-    let ((_work_max, trace), _rest) = read_head(proposal.clone()).ok()?;
-    trace
+    read_head(proposal.clone()).ok()?.0.trace
 }
 
 /// The name of the encoded command in etcd's metrics; `None` if it can't be decoded. Decodes no more than needed.
@@ -100,12 +114,22 @@ pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
 
 /// Reads the version and the head, and returns a reader for the rest.
 fn read_head(input: Bytes) -> Result<(Head, Reader), DecodeError> {
-    let version = input.first().copied().filter(|first| [TRACED, BOUNDED].contains(first));
+    let version =
+        input.first().copied().filter(|first| [TRACED, BOUNDED, LOGGED_IN].contains(first));
     let mut input = Reader::versioned(input, version.unwrap_or(VERSION))?;
     let head = match version {
-        Some(BOUNDED) => (Some(input.u64()?), input.option(read_trace)?),
-        Some(_) => (None, Some(read_trace(&mut input)?)),
-        None => (None, None),
+        Some(LOGGED_IN) => Head {
+            password_at: Some(input.u64()?),
+            work_max: input.option(Reader::u64)?,
+            trace: input.option(read_trace)?,
+        },
+        Some(BOUNDED) => Head {
+            password_at: None,
+            work_max: Some(input.u64()?),
+            trace: input.option(read_trace)?,
+        },
+        Some(_) => Head { trace: Some(read_trace(&mut input)?), ..Head::default() },
+        None => Head::default(),
     };
     Ok((head, input))
 }

@@ -53,7 +53,12 @@ impl State {
         wanted: Wanted,
     ) -> Result<Done, Fatal> {
         let (actor, command) = (proposal.actor.as_ref(), &proposal.command);
-        let permitted = || Ok(check_rights(&self.tables.auth, &self.shared, actor, command)?);
+        let permitted = || {
+            if let Some((actor, password_at)) = actor.zip(proposal.password_at) {
+                self.tables.auth.check_token(actor, password_at)?;
+            }
+            Ok(check_rights(&self.tables.auth, &self.shared, actor, command)?)
+        };
         match check_alarms(&self.tables, command).and_then(|()| permitted()) {
             Ok(()) => self.execute(index, command, wanted),
             Err(rejection) => Ok(rejection.into()),

@@ -36,9 +36,12 @@ fn next(
     request_id: Option<RequestId>,
     command: Command,
 ) -> Applied {
+    apply(state, &Proposal { actor, request_id, ..Proposal::internal(command) })
+}
+
+fn apply(state: &mut State, proposal: &Proposal) -> Applied {
     let index = state.applied().index.0 + 1;
-    let proposal = Proposal { actor, request_id, ..Proposal::internal(command) };
-    let proposal = Some(encode_proposal(&proposal));
+    let proposal = Some(encode_proposal(proposal));
     let entry = Entry { log_id: common::log_id(index), proposal, membership: None };
     state.apply(&entry, true).expect("applies")
 }
@@ -59,6 +62,25 @@ fn guarded(store: &Arc<MemStore>) -> State {
         next(&mut state, None, None, Command::Auth(change)).outcome.expect("is allowed");
     }
     state
+}
+
+/// The member that proposes a write may not have applied the changes of its user.
+#[test]
+fn a_token_does_not_write_as_a_later_user_of_its_name() {
+    let mut state = guarded(&Arc::default());
+    let mut change = |change| {
+        next(&mut state, None, None, Command::Auth(change)).outcome.expect("is allowed");
+    };
+    change(AuthChange::UserDelete { name: "a".to_owned() });
+    change(AuthChange::UserAdd { name: "a".to_owned(), password: None });
+    change(AuthChange::UserGrant { user: "a".to_owned(), role: ROOT.to_owned() });
+    let added = state.publish().auth().user("a").expect("exists").password_set;
+    let old = Some(Rejection::Auth(AuthError::OldRevision));
+    for (password_at, refusal) in [(Some(added - 1), old), (Some(added), None), (None, None)] {
+        let role = Command::Auth(AuthChange::RoleAdd { name: format!("{password_at:?}") });
+        let proposal = Proposal { actor: by("a"), password_at, ..Proposal::internal(role) };
+        assert_eq!(apply(&mut state, &proposal).outcome.err(), refusal, "{password_at:?}");
+    }
 }
 
 fn change() -> BoxedStrategy<AuthChange> {

@@ -165,6 +165,7 @@ fn formats_are_locked() {
     }
     let proposal = Proposal {
         work_max: None,
+        password_at: None,
         trace: None,
         request_id: Some(RequestId { client: 300, opened: Index(301), sequence: 2, settled: 1 }),
         actor: Some(Actor { user: "root".into(), auth_revision: 2 }),
@@ -176,6 +177,8 @@ fn formats_are_locked() {
         .push(format!("traced {}", hex(&encode_proposal(&Proposal { trace, ..proposal.clone() }))));
     let bounded = Proposal { work_max: Some(300), ..proposal };
     lines.push(format!("bounded {}", hex(&encode_proposal(&bounded))));
+    let logged_in = Proposal { password_at: Some(5), ..bounded };
+    lines.push(format!("logged-in {}", hex(&encode_proposal(&logged_in))));
     lines.push(format!("membership {}", hex(&encode_membership(&membership()))));
     lines.push(format!("meta {}", hex(&encode_meta(&meta()))));
     for (name, outcome) in [
@@ -255,12 +258,14 @@ proptest! {
         id in any::<Option<(u64, u64, u64, u64)>>(),
         trace in any::<Option<(u128, u64)>>(),
         work_max in any::<Option<u64>>(),
+        password_at in any::<Option<u64>>(),
     ) {
         let request_id = id.map(|(client, opened, sequence, settled)| {
             RequestId { client, opened: Index(opened), sequence, settled }
         });
         let trace = trace.map(|(trace_id, span_id)| Trace { trace_id, span_id });
-        let proposal = Proposal { trace, request_id, work_max, ..Proposal::internal(command) };
+        let proposal =
+            Proposal { trace, request_id, work_max, password_at, ..Proposal::internal(command) };
         let bytes = encode_proposal(&proposal);
         prop_assert_eq!(codec::trace(&bytes), trace);
         prop_assert!(codec::command_name(&bytes).is_some());

@@ -114,7 +114,7 @@ impl Store {
         let request_id =
             has_id.then(|| RequestId { client: 1, opened, sequence, settled: sequence - 1 });
         let actor = Some(Actor { user: user.to_owned(), auth_revision: Actor::PRESENT });
-        Proposal { trace: None, request_id, actor, work_max, command: Command::Txn(txn) }
+        Proposal { request_id, actor, work_max, ..Proposal::internal(Command::Txn(txn)) }
     }
 
     fn apply(&mut self, proposal: &Proposal, answer: Option<Cost>) -> Measured {

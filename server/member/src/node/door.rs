@@ -118,7 +118,7 @@ impl Node {
             // Rare steps are boxed, so that the future of each write stays small.
             Box::pin(self.prepare(&mut command)).await?;
         }
-        // Only the token: the state machine cannot tell its user from a later one of the same name.
+        // Only the token, which the entry does not carry while a member runs an earlier release.
         permit(&self.published.view(), caller, Vec::new)?;
         let audited = audit::Write::begin(caller, &command);
         let applied = self.screen_and_propose(caller, command).await;

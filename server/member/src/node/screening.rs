@@ -96,7 +96,10 @@ impl Node {
         let Caller { request_id, trace, .. } = *caller;
         let may_be_long = matches!(&command, Command::Txn(txn) if !txn.is_brief());
         let work_max = (may_be_long && self.members_know(BOUNDS_SINCE)).then_some(TXN_WORK_MAX);
-        Proposal { trace, request_id, actor: caller.user.actor().cloned(), work_max, command }
+        // This member may not have applied the change that makes the token invalid.
+        let password_at = caller.user.password_at().filter(|_| self.members_know(BOUNDS_SINCE));
+        let actor = caller.user.actor().cloned();
+        Proposal { trace, request_id, actor, work_max, password_at, command }
     }
 
     /// What the proposal would cost in this View, or why it would be refused.
