@@ -274,3 +274,23 @@ fn a_password_from_etcd_may_be_longer_than_72_bytes() -> anyhow::Result<()> {
     ensure!(member.log_in(&"old".repeat(10_000), &long).is_err());
     Ok(())
 }
+
+#[test]
+fn a_password_may_be_changed_by_its_hash() -> anyhow::Result<()> {
+    let member = Member::start("--auth-token=simple")?;
+    let token = member.log_in("root", "r")?;
+    // The hash of `secret`, and a text that is no hash; both in base64.
+    for (hash, expected) in [
+        (
+            "JDJhJDA0JGFiY2RlZmdoaWprbG1ub3BxcnN0dXUycjlPZkpuZkNzZG5lQVhBR0huUzRVcEZGUDhXSXJX",
+            "header",
+        ),
+        ("YQ==", "no bcrypt hash"),
+    ] {
+        let change = json!({ "name": "alice", "hashedPassword": hash });
+        let said = member.ask(&token, "/v3/auth/user/changepw", change)?;
+        ensure!(said.contains(expected), "{said}");
+    }
+    ensure!(member.log_in("alice", "").is_err() && member.log_in("alice", "a").is_err());
+    member.log_in("alice", "secret").map(drop)
+}

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use kvd_core::auth::{
     AuthChange, AuthError, AuthNow, Permission, PermissionKind, RoleNamed, RoleNames, UserNamed,
     UserNames,
@@ -165,8 +167,13 @@ impl Auth for AuthService {
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
         let caller = caller::of_write(&request)?;
-        let pb::AuthUserChangePasswordRequest { name, password, .. } = request.into_inner();
-        let password = self.hash(password).await?;
+        let pb::AuthUserChangePasswordRequest { name, password, hashed_password } =
+            request.into_inner();
+        // As in etcd, a client may give the hash instead. It must not set the empty password that way.
+        let password = match password.is_empty() && !hashed_password.is_empty() {
+            true => given_hash(&hashed_password)?,
+            false => self.hash(password).await?,
+        };
         self.change(&caller, AuthChange::UserPassword { name, password }, |header| {
             pb::AuthUserChangePasswordResponse { header }
         })
@@ -256,6 +263,13 @@ impl Auth for AuthService {
         let change = AuthChange::RoleRevoke { role, key, range_end };
         self.change(&caller, change, |header| pb::AuthRoleRevokePermissionResponse { header }).await
     }
+}
+
+/// The hash that a client gives instead of a password.
+fn given_hash(base64: &str) -> Result<String, Status> {
+    let hash = BASE64_STANDARD.decode(base64).ok().and_then(|hash| String::from_utf8(hash).ok());
+    hash.filter(|hash| hash.parse::<bcrypt::HashParts>().is_ok())
+        .ok_or_else(|| Status::invalid_argument("kvd: hashedPassword is no bcrypt hash in base64"))
 }
 
 /// A permission that a client gives; `None` if it is of no known kind.
