@@ -6,11 +6,15 @@ use futures_util::future::try_join_all;
 use kvd_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use kvd_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_client::proto::etcdserverpb::request_op::Request as Op;
-use kvd_client::proto::etcdserverpb::{Compare, LeaseGrantRequest, RangeRequest, TxnRequest};
+use kvd_client::proto::etcdserverpb::watch_request::RequestUnion;
+use kvd_client::proto::etcdserverpb::{
+    Compare, LeaseGrantRequest, RangeRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+};
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait;
-use kvd_tests::fault::bulk::fill;
+use kvd_tests::fault::bulk::{delete_all, fill};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::metric;
 use kvd_tests::http;
 use kvd_tests::process::peak_resident_bytes;
 use kvd_tests::raw::{Call, Connection, finish, prefix, put, txn};
@@ -133,6 +137,43 @@ fn a_client_that_takes_no_answers_keeps_others_waiting_only_for_a_while() -> any
     cluster.members()[0].wait_log("closed the connection of a client that stalls")?;
     drop(stalled);
     Ok(())
+}
+
+/// Each watch begins after the one before has its events, so none shares them with another.
+#[test]
+fn watchers_that_take_no_events_hold_little_memory() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    let start_revision = fill(&caller, "key", 8_000, 5_000)? + 1;
+    delete_all(&caller, "key")?;
+    let RangeRequest { key, range_end, .. } = prefix("key");
+    let watch =
+        WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
+    let request_union = Some(RequestUnion::CreateRequest(watch));
+    let watch = Call::new("Watch/Watch", &WatchRequest { request_union });
+    let open = || {
+        caller.run(|_| async {
+            anyhow::Ok(Connection::open(url).await?.begin(&watch).await?.await?.into_body())
+        })
+    };
+    let lagging = || metric(url, "etcd_debugging_mvcc_slow_watcher_total");
+    let before = peak_resident_bytes(cluster.members()[0].pid())?;
+    let mut unread = Vec::new();
+    // The budget has room for six revisions of 40 MB.
+    for _ in 0..6 {
+        let mut answers = open()?;
+        let mut bytes = 0;
+        while bytes < 1_000 {
+            bytes += caller.run(|_| answers.data()).context("the watch goes on")??.len();
+        }
+        unread.push(answers);
+    }
+    let _waiting = open()?;
+    wait::until("the next watcher waits", || Ok(lagging()? == Some(1)))?;
+    let grown = peak_resident_bytes(cluster.members()[0].pid())? - before;
+    ensure!(grown < 400 << 20, "{grown} bytes");
+    drop(unread);
+    wait::until("it has its events", || Ok(lagging()? == Some(0)))
 }
 
 /// Together they have many times the memory that the member takes. Those that are not compressed must also get through

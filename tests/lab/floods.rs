@@ -210,7 +210,20 @@ fn reads() -> Vec<(&'static str, Flood)> {
     };
     let in_txn = |request| Call::new("KV/Txn", &txn([Op::RequestRange(request)]));
     let lease = LeaseTimeToLiveRequest { id: LEASE, keys: true };
+    let history = |start_revision| {
+        let RangeRequest { key, range_end, .. } = prefix("key");
+        let watch = WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            prev_kv: true,
+            ..Default::default()
+        };
+        let request_union = Some(RequestUnion::CreateRequest(watch));
+        Call::new("Watch/Watch", &WatchRequest { request_union })
+    };
     vec![
+        ("watches from the first revision, unread", Flood::Stalled(history(1), 3)),
         ("ranges of 180 MB", Flood::Calls(range(prefix("key")), 1)),
         ("ranges of 180 MB, unread", Flood::Stalled(range(prefix("key")), 1)),
         ("ranges of 1 MB, unread", Flood::Stalled(range(first(100)), 10)),

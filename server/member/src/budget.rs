@@ -17,6 +17,7 @@ use crate::Client;
 use crate::limits::{
     BRIEF_WORK, DECODED_BYTES, MEDIUM_SHARES_BYTES, RECEIVED_BYTES, SMALL_SHARE_BYTES,
     SMALL_SHARES_BYTES, STALL_BYTES_PER_SECOND, STALL_GRACE, UNCOUNTED_BYTES, WAITING_BYTES,
+    WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
 };
 use crate::node::Unavailable;
 use crate::shutdown::Shutdown;
@@ -43,6 +44,8 @@ pub struct Budgets {
     /// Answers of writes that no share of `answers` covers: on the leader, and if they have grown since they were
     /// foreseen. Nothing waits for it.
     pub(crate) committed: Budget,
+    /// Events, until all their watchers have them.
+    pub(crate) events: Budget,
     /// The most memory of one answer.
     pub answer_bytes_max: u64,
     /// When the next long step may begin.
@@ -68,6 +71,7 @@ impl Budgets {
             answers: by_size(answer_bytes_max.saturating_mul(2)),
             applying: single(BRIEF_WORK, TXN_WORK_MAX),
             committed: single(UNCOUNTED_BYTES, answer_bytes_max.saturating_mul(2)),
+            events: single(WATCH_STREAM_BYTES_MIN as u64, WATCH_BYTES_MAX as u64),
             answer_bytes_max,
             next_step: tokio::sync::Mutex::new(Instant::now()),
         }
@@ -245,6 +249,12 @@ impl Share {
     /// The bytes that are counted.
     pub fn bytes(&self) -> u64 {
         self.0.as_ref().map_or(0, |taken| taken.permit.num_permits() as u64 * 1024)
+    }
+
+    /// A share of no bytes, which can wait for another client that keeps this one; `None` if this one is not counted.
+    pub(crate) fn another_holder(&self) -> Option<Self> {
+        let pool = &self.0.as_ref()?.pool;
+        Some(Self::of(pool, Arc::clone(&pool.free).try_acquire_many_owned(0).ok()?))
     }
 
     /// Gives back all but this many bytes.

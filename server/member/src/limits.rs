@@ -244,6 +244,8 @@ pub(crate) const FEED_BYTES_MAX: usize = 16 << 20;
 pub(crate) const WATCH_STREAM_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of responses that wait in all watch streams together; beyond that, each stream is held to its minimum.
+/// Also the budget for events that are larger than that minimum, where shared events count once; beyond it, their
+/// watchers wait.
 pub(crate) const WATCH_BYTES_MAX: usize = 256 << 20;
 
 /// Bytes that may wait in a watch stream however much waits in the others.

@@ -23,6 +23,7 @@ pub(crate) const DESCRIPTOR_RESERVE: u64 = 150;
 pub(crate) const CONNECTIONS_MAX: usize = 65_536;
 
 /// Bytes that a client may send for one call ahead of what is read: what a request takes while it waits for its budget.
+/// About as many bytes of its answer are queued for a client that does not read.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 
 /// The same for members, whose snapshots must fill lines with a long delay.

@@ -73,7 +73,7 @@ pub struct ConnectionLimits {
     pub connections_max: usize,
     /// Maximum number of concurrent requests per HTTP/2 connection.
     pub concurrent_streams_max: u32,
-    /// Bytes that the other side may send for one request ahead of what is read.
+    /// Bytes that are buffered for one request, in each direction.
     pub stream_window_bytes: u32,
     /// Time after which an idle HTTP/2 connection is pinged; `None` for never.
     pub keepalive_interval: Option<Duration>,
@@ -337,6 +337,7 @@ async fn http2(
                 .max_pending_accept_reset_streams(STREAMS_RESET_MAX)
                 .max_local_error_reset_streams(STREAMS_RESET_MAX)
                 .initial_stream_window_size(limits.stream_window_bytes)
+                .max_send_buf_size(limits.stream_window_bytes as usize)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .keep_alive_interval(limits.keepalive_interval)
                 .keep_alive_timeout(limits.keepalive_timeout)

@@ -16,6 +16,7 @@ use futures_util::stream::{self, Empty};
 use futures_util::{FutureExt as _, Stream as _};
 use http::{HeaderMap, Request};
 use http_body::Frame;
+use kvd_member::budget::holding;
 use kvd_member::node::watch::Batch;
 use kvd_proto::{Codec, etcdserverpb as pb};
 use prost::Message as _;
@@ -125,7 +126,7 @@ impl WatchBody {
 
     /// Encodes the responses that are ready, until there are enough bytes to send.
     fn encode_next(&mut self, context: &mut Context<'_>) {
-        while !self.ended && self.frames.bytes < BYTES_TOGETHER {
+        while self.frames.copy_events() && !self.ended {
             let status = match Pin::new(&mut self.responses).poll_next(context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(Ok(response))) => {
@@ -175,6 +176,8 @@ struct Frames {
     open: Vec<u8>,
     /// Bytes of both.
     bytes: usize,
+    /// The events of the last response that are in neither. One revision can have all keys of the store.
+    rest: Option<(Arc<Batch>, Range<usize>)>,
 }
 
 impl Frames {
@@ -186,15 +189,27 @@ impl Frames {
         self.open.extend_from_slice(&prefix(length as u64));
         response.head.encode_raw(&mut self.open);
         self.bytes += self.open.len() - before;
-        for event in events {
+        self.rest.clone_from(&response.events);
+    }
+
+    /// Goes on with the events of the last response. Returns whether there is room for another response.
+    fn copy_events(&mut self) -> bool {
+        while self.bytes < BYTES_TOGETHER {
+            let Some((batch, part)) = &mut self.rest else { return true };
+            let Some(event) = part.next().map(|at| &batch.events[at]) else {
+                self.rest = None;
+                return true;
+            };
             self.bytes += event.len();
             if event.len() < SHARED_BYTES_MIN {
                 self.open.extend_from_slice(event);
             } else {
+                let event = holding(event.clone(), Arc::clone(batch));
                 self.close();
-                self.ready.push_back(event.clone());
+                self.ready.push_back(event);
             }
         }
+        false
     }
 
     fn close(&mut self) {
@@ -231,6 +246,7 @@ mod tests {
         let head = pb::WatchResponse { watch_id: 4, ..Default::default() };
         let mut frames = Frames::default();
         frames.put(&Outgoing { head: head.clone(), events: Some((Arc::clone(&batch), 0..3)) });
+        assert!(frames.copy_events());
         frames.put(&Outgoing { head: head.clone(), events: None });
         frames.close();
         let sent: Vec<Bytes> = std::iter::from_fn(|| frames.next()).collect();

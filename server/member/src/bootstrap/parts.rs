@@ -60,6 +60,7 @@ impl Starting {
             watch_readers,
             self.world.fatal.clone(),
             self.world.meters.watches.clone(),
+            self.budgets.events.clone(),
         );
         Arc::new(Node {
             own: self.own,

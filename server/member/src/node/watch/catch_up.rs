@@ -15,9 +15,9 @@ use kvd_core::outcome::Fatal;
 use kvd_core::view::{Access, ReadError, View};
 use kvd_core::watch::{Matcher, encode_event};
 
+use super::batch::Batch;
 use super::classes::ClassKey;
 use super::hub::{ScanResult, Wanted, WatcherKey};
-use super::outbox::Batch;
 use super::request::Interest;
 use crate::limits::{CATCH_UP_BYTES, CATCH_UP_CHANGES, CATCH_UP_REVISIONS};
 

@@ -16,11 +16,13 @@ use kvd_core::ids::Revision;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::range::KeyRange;
 
+use super::batch::Batch;
 use super::classes::{ClassKey, Classes};
 use super::lagging::Lagging;
-use super::outbox::{Batch, Message, Outbox};
+use super::outbox::{Message, Outbox};
 use super::request::{Create, Interest, WatchId};
 use crate::User;
+use crate::budget::Budget;
 use crate::limits::WATCHERS_PER_STREAM_MAX;
 
 pub(crate) use self::deliver::Delivering;
@@ -59,6 +61,8 @@ pub(crate) struct Hub {
     lagging: Lagging,
     /// The users and roles by which all watches were judged last.
     judged: Arc<Auth>,
+    /// The memory for events.
+    budget: Budget,
 }
 
 #[derive(Debug)]
@@ -132,8 +136,9 @@ pub struct Counts {
 
 /// Requests of clients.
 impl Hub {
-    pub(crate) fn new(revision: Revision) -> Self {
+    pub(crate) fn new(revision: Revision, budget: Budget) -> Self {
         Self {
+            budget,
             revision,
             last_key: 0,
             streams: HashMap::new(),

@@ -11,6 +11,7 @@
 //! The hub gets every revision once, in order. It alone decides what a watcher is sent. Events, answers and progress of
 //! a stream go through one queue.
 
+mod batch;
 mod catch_up;
 mod classes;
 mod hub;
@@ -35,14 +36,16 @@ use self::hub::{Delivering, Hub, ScanResult};
 use self::outbox::Waiting;
 use crate::apply::Published;
 use crate::apply::feed::{Changes, Feed};
+use crate::budget::Budget;
 use crate::fatal::FatalSignal;
 use crate::limits::{
     CATCH_UP_OFFER_BYTES, DELIVERIES_PER_TURN, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
 };
 use crate::threads::ReaderPool;
 
+pub use self::batch::Batch;
 pub use self::hub::{Counts, TOO_MANY};
-pub use self::outbox::{Batch, Message};
+pub use self::outbox::Message;
 pub use self::request::{Create, Interest, WatchId};
 pub use self::rights::{INVALID_TOKEN, OLD_REVISION};
 pub use self::stream::{WatchMessages, WatchStream};
@@ -56,6 +59,7 @@ pub(crate) struct Watches {
     fatal: FatalSignal,
     meters: WatchMeters,
     waiting: Arc<Waiting>,
+    budget: Budget,
     /// The last revision that the hub has handled.
     revision: watch::Sender<Revision>,
     /// Notified when a watcher is behind and its stream has room.
@@ -71,10 +75,12 @@ impl Watches {
         readers: ReaderPool,
         fatal: FatalSignal,
         meters: WatchMeters,
+        budget: Budget,
     ) -> Self {
         let revision = published.view().revision();
         Self {
-            hub: Mutex::new(Hub::new(revision)),
+            hub: Mutex::new(Hub::new(revision, budget.clone())),
+            budget,
             feed,
             published,
             readers,
@@ -229,10 +235,20 @@ impl Watches {
             let manner = self.manner(Access::Disk);
             let scan = self.readers.run(move || catch_up::scan(&view, wanted, manner));
             let Some(found) = scan.await else { return };
-            match found {
-                Ok(found) => self.deliver_scanned(found, current),
+            let found = match found {
+                Ok(found) => found,
                 Err(error) => return self.fatal.raise(error.into_fatal().to_string()),
+            };
+            let mut covered = Vec::with_capacity(found.len());
+            for one in found {
+                if let Some(batch) = one.events.as_ref().filter(|it| !it.is_covered(&self.budget)) {
+                    // The batches so far may hold the memory that this one needs.
+                    self.deliver_scanned(std::mem::take(&mut covered), current);
+                    batch.cover(&self.budget).await;
+                }
+                covered.push(one);
             }
+            self.deliver_scanned(covered, current);
             tokio::task::yield_now().await;
         }
     }

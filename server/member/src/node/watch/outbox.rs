@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
 use kvd_core::ids::Revision;
 use tokio::sync::Notify;
 
+use super::batch::Batch;
 use super::request::WatchId;
+use crate::Client;
 use crate::limits::{
     WATCH_ANSWERS_MAX, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
 };
@@ -18,23 +19,6 @@ use crate::node::Unavailable;
 
 /// Bytes that a message counts besides its events.
 const MESSAGE_OVERHEAD: usize = 128;
-
-/// Events in the wire format of `WatchResponse.events`, encoded once for all watchers of them.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Batch {
-    /// The events, in order.
-    pub events: Vec<Bytes>,
-    /// Their total size.
-    pub bytes: usize,
-}
-
-impl Batch {
-    /// A batch of encoded events.
-    pub fn new(events: Vec<Bytes>) -> Arc<Self> {
-        let bytes = events.iter().map(Bytes::len).sum();
-        Arc::new(Self { events, bytes })
-    }
-}
 
 /// A message to the client. `revision` is the one that the response's header states.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +102,7 @@ impl Waiting {
 pub(crate) struct Outbox {
     queue: Mutex<Queue>,
     waiting: Arc<Waiting>,
+    client: Option<Arc<Client>>,
     /// Notified when there is room for another answer.
     room: Notify,
 }
@@ -144,12 +129,12 @@ pub(crate) enum Taken {
 }
 
 impl Outbox {
-    pub(crate) fn new(waiting: Arc<Waiting>) -> Self {
-        Self { queue: Mutex::default(), waiting, room: Notify::new() }
+    pub(crate) fn new(waiting: Arc<Waiting>, client: Option<Arc<Client>>) -> Self {
+        Self { queue: Mutex::default(), waiting, client, room: Notify::new() }
     }
 
     /// Adds a message if there is room for it.
-    pub(crate) fn offer(&self, message: Message) -> bool {
+    pub(crate) fn offer(&self, mut message: Message) -> bool {
         let mut queue = self.lock();
         if queue.ended.is_some() {
             // The stream has ended, so the client will not take the message.
@@ -158,6 +143,9 @@ impl Outbox {
         if !self.fits(&queue, message.bytes()) {
             queue.starved = true;
             return false;
+        }
+        if let Message::Events { batch, .. } = &mut message {
+            *batch = Arc::clone(batch).sent_to(self.client.as_deref());
         }
         self.push(queue, message);
         true

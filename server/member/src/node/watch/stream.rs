@@ -33,7 +33,7 @@ impl WatchStream {
     /// Opens a stream without watches.
     pub(crate) fn open(watches: &Arc<Watches>, caller: Caller) -> (Self, WatchMessages) {
         let events_are_kept = watches.feed.interest();
-        let outbox = Arc::new(Outbox::new(Arc::clone(&watches.waiting)));
+        let outbox = Arc::new(Outbox::new(Arc::clone(&watches.waiting), caller.client.clone()));
         let key = watches.hub().open(Arc::clone(&outbox));
         let stream = Self { watches: Arc::clone(watches), outbox, key, caller };
         let messages = WatchMessages { stream: stream.clone(), _events_are_kept: events_are_kept };

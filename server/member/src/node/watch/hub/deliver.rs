@@ -11,8 +11,9 @@ use kvd_core::watch::encode_event;
 
 use super::{Hub, ScanResult, Wanted, Watcher, WatcherKey, WatcherState};
 use crate::limits::{CATCH_UP_NEAR, CATCH_UP_REVISIONS, CATCH_UP_WATCHERS};
+use crate::node::watch::batch::Batch;
 use crate::node::watch::classes::{Class, ClassKey};
-use crate::node::watch::outbox::{Batch, Message};
+use crate::node::watch::outbox::Message;
 
 /// The events of a slice while they are delivered.
 pub(crate) struct Delivering {
@@ -108,6 +109,7 @@ impl Hub {
         let prev_kv = class.interest.prev_kv;
         let events = class.matched.drain(..).map(|at| delivering.encoded(at, prev_kv)).collect();
         let batch = Batch::new(events);
+        let is_covered = batch.is_covered(&self.budget);
         let mut behind = Vec::new();
         for key in &class.live {
             let Some(watcher) = self.watchers.get_mut(key) else { continue };
@@ -121,7 +123,7 @@ impl Hub {
                 batch: Arc::clone(&batch),
                 may_fragment: watcher.may_fragment,
             };
-            if stream.outbox.offer(message) {
+            if is_covered && stream.outbox.offer(message) {
                 watcher.is_active = true;
             } else {
                 behind.push(*key);
@@ -214,6 +216,10 @@ impl Hub {
             }
         };
         if let Some(batch) = found.events {
+            if !batch.is_covered(&self.budget) {
+                // Its next turn waits for the memory.
+                return self.lagging.put(key, watcher.next, true);
+            }
             let may_fragment = watcher.may_fragment;
             let events = Message::Events { id, revision: current, batch, may_fragment };
             if !stream.outbox.offer(events) {

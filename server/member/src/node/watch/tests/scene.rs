@@ -67,8 +67,14 @@ impl Scene {
         });
         let readers = ReaderPool::start(Threads::Simulated).unwrap();
         let (feed, published) = (applier.feed().clone(), applier.published().clone());
-        let watches =
-            Arc::new(Watches::new(feed, published, readers, FatalSignal::new(), meters.watches));
+        let watches = Arc::new(Watches::new(
+            feed,
+            published,
+            readers,
+            FatalSignal::new(),
+            meters.watches,
+            crate::budget::Budgets::for_tests().events.clone(),
+        ));
         watches.start(true);
         Self { applier, watches, index: 0, revision: 1, model: Model::default() }
     }
