@@ -171,7 +171,12 @@ impl Guard {
             }
             _ => Ok(()),
         };
-        let begun = Begun::read(Box::new(accepted.io), None).await;
+        let begun = Begun::read(Box::new(accepted.io), None);
+        let begun = match self.members {
+            // Members speak at once. A silent client must not keep a connection that they need.
+            Some(_) => tokio::time::timeout(HANDSHAKE_DEADLINE, begun).await.ok().flatten(),
+            None => begun.await,
+        };
         match checked {
             Ok(()) => Ok(begun.map(|begun| (begun, accepted.client))),
             Err(refusal) => Err(Refused { refusal, io: begun }),
