@@ -175,3 +175,53 @@ fn a_repeated_id_of_another_user_is_another_request() {
     let id = RequestId { opened: Index(state.applied().index.0), ..id };
     next(&mut state, by(""), Some(id), put_k("open")).outcome.expect("authentication is off");
 }
+
+/// Bytes that each kind of change allocates among so many users. Each has a role of its own and the role `a`, which
+/// has 20 permissions. The last number is for loading the state, for each user.
+fn allocated_among(users: u64) -> Vec<u64> {
+    let store = Arc::default();
+    let mut state = guarded(&store);
+    let name = str::to_owned;
+    let allow = |role: &str, key: &str| {
+        let (key, range_end) = (name(key).into(), Bytes::new());
+        let permission = Permission { kind: PermissionKind::Write, key, range_end };
+        AuthChange::RoleGrant { role: name(role), permission }
+    };
+    let tenant = |own: &str| {
+        [
+            AuthChange::UserAdd { name: name(own), password: None },
+            AuthChange::RoleAdd { name: name(own) },
+            allow(own, own),
+            AuthChange::UserGrant { user: name(own), role: name(own) },
+            AuthChange::UserGrant { user: name(own), role: name("a") },
+        ]
+    };
+    let mut allocated = |change| {
+        let counted = allocation_counter::measure(|| {
+            next(&mut state, None, None, Command::Auth(change)).outcome.unwrap();
+            state.publish();
+        });
+        counted.bytes_total
+    };
+    let shared = (0..20).map(|number| allow("a", &format!("shared{number}")));
+    for change in shared.chain((0..users).flat_map(|number| tenant(&format!("t{number}")))) {
+        allocated(change);
+    }
+    let changes = tenant("new").into_iter().chain([
+        allow("a", "for all"),
+        AuthChange::UserPassword { name: name("t1"), password: name("hash") },
+        AuthChange::RoleDelete { name: name("t1") },
+        AuthChange::UserDelete { name: name("t1") },
+    ]);
+    let mut bytes: Vec<u64> = changes.map(allocated).collect();
+    store.commit(&state.checkpoint()).unwrap();
+    bytes.push(allocation_counter::measure(|| drop(open(&store))).bytes_total / users);
+    bytes
+}
+
+/// A hundred times as many users make the trees about twice as deep.
+#[test]
+fn a_change_costs_the_same_among_many_users() {
+    let (few, many) = (allocated_among(100), allocated_among(10_000));
+    assert!(few.iter().zip(&many).all(|(few, many)| *many < 3 * few), "{few:?} and {many:?}");
+}
