@@ -52,7 +52,6 @@ fn named(name: &str) -> Result<Cluster> {
     let mut cluster = start(1)?;
     cluster.member(0).arguments_mut().push(format!("--name={name}"));
     cluster.member(0).restart()?;
-    cluster.members()[0].wait_ready()?;
     Ok(cluster)
 }
 
