@@ -27,6 +27,10 @@ const MESSAGE: u8 = 0;
 /// buffer begins only when the old one is nearly full.
 const BUFFER_BYTES: usize = 32 << 10;
 
+/// Bytes that are reserved for a message before they arrive. The buffer of a longer message grows as it fills, so that a
+/// length alone takes little memory.
+const RESERVED_BYTES_MAX: usize = 4 << 20;
+
 /// Room below which a buffer counts as full.
 const ROOM_MIN: usize = 1 << 10;
 
@@ -139,7 +143,7 @@ impl Frames {
                             self.read.advance(LENGTH_BYTES);
                             return Poll::Ready(Ok(Some(self.read.split_to(length).freeze())));
                         }
-                        Some(missing) => missing,
+                        Some(missing) => missing.min(RESERVED_BYTES_MAX),
                     }
                 }
             };
@@ -168,6 +172,7 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use kvd_proto::peer::{LogEntry, ReadIndexReply};
     use tokio::io::{AsyncWriteExt as _, duplex};
 
@@ -227,6 +232,20 @@ mod tests {
             entries.iter().map(|entry| entry.payload.as_ptr().addr()).collect();
         let near = places.windows(2).filter(|pair| pair[0].abs_diff(pair[1]) < 200).count();
         assert!(near > 90, "{near} of 99 entries follow the one before");
+    }
+
+    #[tokio::test]
+    async fn the_buffer_of_a_long_message_grows_as_it_fills() {
+        let (mut one, mut other) = pair(1 << 20);
+        let long =
+            LogEntry { payload: vec![7; 3 * RESERVED_BYTES_MAX].into(), ..Default::default() };
+        one.put(&long);
+        assert!(one.flush().now_or_never().is_none());
+        assert!(other.next::<LogEntry>().now_or_never().is_none());
+        let (arrived, reserved) = (other.read.len(), other.read.capacity());
+        assert!(arrived > 0 && reserved <= long.payload.len() * 3 / 4, "{arrived} of {reserved}");
+        let (sent, received) = tokio::join!(one.flush(), other.next::<LogEntry>());
+        assert!(sent.is_ok() && received.unwrap() == Some(long));
     }
 
     #[tokio::test]
