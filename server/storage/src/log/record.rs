@@ -48,7 +48,7 @@ pub(super) enum Record {
 }
 
 /// First record of each segment. It replaces everything in earlier segments except their entries.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SegmentHead {
     /// Must equal the number in the file's name; otherwise the file is a spare. A power cut can leave a renamed file
     /// with its old head.
@@ -223,8 +223,13 @@ impl Fields<'_> {
         Some(u64_at(value, 0))
     }
 
+    /// A number from which the log goes on counting. No log gets near an overflow.
+    fn counter(&mut self) -> Option<u64> {
+        self.u64().filter(|count| *count <= u64::MAX / 2)
+    }
+
     fn log_id(&mut self) -> Option<LogId> {
-        let (term, node, index) = (self.u64()?, self.u64()?, self.u64()?);
+        let (term, node, index) = (self.u64()?, self.u64()?, self.counter()?);
         Some(LogId { term: Term(term), node: MemberId(node), index: Index(index) })
     }
 
@@ -244,7 +249,7 @@ impl Fields<'_> {
             file_bytes: self.u64()?,
             former: self.u64()?,
             previous: self.u64()?,
-            previous_number: self.u64()?,
+            previous_number: self.counter()?,
             previous_crc: self.u32()?,
             last: self.optional_log_id()?,
             committed: self.optional_log_id()?,
@@ -329,6 +334,17 @@ mod tests {
                 // The frame's crc detects these changes; here it only matters that nothing panics.
                 drop(Record::read(&mut Bytes::from(rotten)));
             }
+        }
+    }
+
+    #[test]
+    fn counters_that_would_overflow_are_refused() {
+        for record in [
+            Record::Entry(LogEntry { log_id: log_id(u64::MAX), payload: Bytes::new() }),
+            Record::Purge(log_id(u64::MAX)),
+            Record::Head(SegmentHead { previous_number: u64::MAX, ..head() }),
+        ] {
+            assert!(Record::read(&mut payload(&record)).is_err(), "{record:?}");
         }
     }
 

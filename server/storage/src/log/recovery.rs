@@ -163,6 +163,7 @@ fn read_head(seq: u64, start: &[u8]) -> Result<Option<(Header, SegmentHead)>, Lo
     if header.frame_bytes() == SECTOR
         && let Some(payload) = header.payload(sector, header.life.chain_start())
         && let Record::Head(head) = Record::read(&mut Bytes::from(payload))?
+        && head.file_bytes >= SECTOR_BYTES
     {
         return Ok(Some((header, head)));
     }
@@ -376,4 +377,24 @@ impl Replay {
 
 fn damaged(segment: u64, offset: u64, what: &'static str) -> LogError {
     LogError::Damaged { segment, offset, what }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::frame::FrameBuilder;
+
+    /// The free space of such a segment would be negative.
+    #[test]
+    fn a_head_that_is_longer_than_its_file_is_damage() {
+        let read = |file_bytes| {
+            let head = SegmentHead { seq: 1, file_bytes, ..SegmentHead::default() };
+            let life = Life { nonce: 1 };
+            let mut frame = FrameBuilder::new(life);
+            Record::Head(head).write(&mut frame);
+            read_head(1, &frame.finish(1, life.chain_start()).0)
+        };
+        assert!(matches!(read(2 * SECTOR_BYTES), Ok(Some(_))));
+        assert!(matches!(read(SECTOR_BYTES - 1), Err(LogError::Damaged { .. })));
+    }
 }
