@@ -16,6 +16,8 @@ pub(crate) mod wire;
 
 use thiserror::Error;
 
+use crate::limits::COUNTER_MAX;
+
 pub(crate) use auth::{
     decode_auth, decode_role, decode_user, encode_auth, encode_role, encode_user,
 };
@@ -74,4 +76,17 @@ pub enum DecodeError {
     /// The input contradicts itself.
     #[error("contradicts itself: {0}")]
     Contradiction(&'static str),
+    /// A counter is above [`COUNTER_MAX`].
+    #[error("the {what} {found} is above the limit of {COUNTER_MAX}")]
+    Counter {
+        /// The kind of counter.
+        what: &'static str,
+        /// Its value.
+        found: u64,
+    },
+}
+
+/// Refuses a counter that could overflow while a cluster goes on counting.
+pub(crate) fn counter(what: &'static str, found: u64) -> Result<u64, DecodeError> {
+    if found <= COUNTER_MAX { Ok(found) } else { Err(DecodeError::Counter { what, found }) }
 }

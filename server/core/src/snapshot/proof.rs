@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Piece;
 use super::newest::Newest;
 use crate::checkpoint::Meta;
-use crate::codec::DecodeError;
+use crate::codec::{DecodeError, counter};
 use crate::ids::{ChangeId, LeaseId, Revision};
 use crate::mvcc::block::Block;
 use crate::mvcc::record::Record;
@@ -35,7 +35,10 @@ impl Proof {
             Piece::Header { base: Some(_), .. } => {
                 return contradiction("only what came after a revision is there");
             }
-            Piece::Header { meta, .. } => self.meta = Some((**meta).clone()),
+            Piece::Header { meta, .. } => {
+                check_counters(meta)?;
+                self.meta = Some((**meta).clone());
+            }
             Piece::Row { table, id, row } => self.rows.recover(*table, id, row),
             Piece::Block { block, .. } => {
                 for record in Block::decode(block.clone())?.records() {
@@ -55,6 +58,14 @@ impl Proof {
     pub fn proved(&self) -> Option<(Revision, u64)> {
         Some((self.meta.as_ref()?.revision, self.keys?))
     }
+}
+
+/// Checks that a cluster can go on counting from this state.
+pub(super) fn check_counters(meta: &Meta) -> Result<(), DecodeError> {
+    counter("revision", meta.revision.0.cast_unsigned())?;
+    counter("index", meta.applied.index.0)?;
+    counter("term", meta.applied.term.0)?;
+    counter("checkpoint number", meta.sequence).map(drop)
 }
 
 /// The live keys after the records read so far.
@@ -78,6 +89,7 @@ impl Live {
         }
         self.last = record.change;
         let kv = record.key_value()?;
+        counter("version", kv.version.cast_unsigned())?;
         let key = xxh3_64(&kv.key);
         self.shares.set(key, if record.tombstone { 0 } else { record.live_hash() });
         if kv.lease != LeaseId(0) || !self.leases.is_empty() {

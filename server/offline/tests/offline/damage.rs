@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use kvd_bbolt::{Layout, PageSize, Pass};
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::codec::encode_proposal;
 use kvd_core::command::{Command, Entry, LeaseGrant, Proposal, Put};
-use kvd_core::ids::{Index, LeaseId, LogId, Revision};
+use kvd_core::ids::{ChangeId, Index, LeaseId, LogId, Revision};
+use kvd_core::limits::COUNTER_MAX;
 use kvd_core::snapshot::Piece;
+use kvd_core::snapshot::etcd::record_key;
 use kvd_core::snapshot::file::Plan;
 use kvd_core::snapshot::stream_file::{HEAD_BYTES, Head};
 use kvd_core::state::{Options, State};
@@ -127,5 +130,43 @@ fn damaged_content_is_refused_without_the_hash() {
         file[value] ^= 1;
         let refused = SnapshotFile::of(&file[..]).unwrap().check(false);
         assert!(matches!(refused, Err(FileError::Damaged(_))), "{refused:?}");
+    }
+}
+
+/// A database of etcd with one entry.
+fn database_with(bucket: &str, key: &[u8], value: &[u8]) -> Vec<u8> {
+    let content =
+        |pass: &mut Pass<'_>| pass.bucket(bucket.as_bytes()).and_then(|()| pass.put(key, value));
+    let mut file = Vec::new();
+    let layout = Layout::plan(PageSize::DEFAULT, content).expect("is valid");
+    layout.write(&mut file, content).expect("is as planned");
+    file
+}
+
+/// etcd's tools raise a revision by any amount. The key index would lose the upper bits of a revision from 2^60 on.
+#[test]
+fn counters_that_could_overflow_are_refused() {
+    let files = |count: u64| {
+        let change =
+            |main: u64| record_key(ChangeId { main: Revision(main.cast_signed()), sub: 0 });
+        // The key `k` at revision 2, and then the varint of its version.
+        let mut record = vec![1 << 3 | 2, 1, b'k', 3 << 3, 2, 4 << 3];
+        record.extend((0..63).step_by(7).map(|shift| (count >> shift).to_le_bytes()[0] | 0x80));
+        *record.last_mut().unwrap() &= 0x7f;
+        [
+            ("revision", database_with("key", &change(count), b"")),
+            ("version", database_with("key", &change(2), &record)),
+            ("index", database_with("meta", b"consistent_index", &count.to_be_bytes())),
+            ("term", database_with("meta", b"term", &count.to_be_bytes())),
+            ("auth revision", database_with("auth", b"authRevision", &count.to_be_bytes())),
+        ]
+    };
+    for (what, file) in files(COUNTER_MAX) {
+        SnapshotFile::of(&file[..]).unwrap().check(false).expect(what);
+    }
+    for (what, file) in files(1 << 60) {
+        let refused = SnapshotFile::of(&file[..]).unwrap().check(false).expect_err(what);
+        let cause = format!("the {what} {} is above the limit", 1_u64 << 60);
+        assert!(refused.to_string().contains(&cause), "{refused}");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::super::proof::Live;
+use super::super::proof::{Live, check_counters};
 use super::super::{Decoder, Piece, SEQUENCE};
 use super::records::{self, Filling, decode_key};
 use super::tables::{
@@ -13,7 +13,7 @@ use super::tables::{
 use super::{DIGEST, KEY, LEASE, OWN, message, share};
 use crate::auth::Auth;
 use crate::checkpoint::{Meta, Table};
-use crate::codec::{DecodeError, encode_lease};
+use crate::codec::{DecodeError, counter, encode_lease};
 use crate::command::{AlarmKind, ClusterVersion, Membership};
 use crate::ids::{Index, LeaseId, LogId, MemberId, Revision, Term};
 use crate::lease::table::LeaseTerms;
@@ -109,7 +109,9 @@ impl Import {
             }
             b"cluster" if key == VERSION => self.version = message::decode_version(value),
             b"auth" if key == AUTH_ENABLED => self.auth.enabled = value.as_ref() == [1],
-            b"auth" if key == AUTH_REVISION => self.auth.revision = row_id(value)?,
+            b"auth" if key == AUTH_REVISION => {
+                self.auth.revision = counter("auth revision", row_id(value)?)?;
+            }
             b"authUsers" => {
                 // No token of the old cluster is valid in a new one, so this only has to be the same on all members.
                 let user = message::decode_user(value.clone(), 0)?;
@@ -155,7 +157,9 @@ impl Import {
         if is_as_left && !is_whole {
             return Err(DecodeError::Contradiction("its content is not what kvd wrote"));
         }
-        Ok(self.converted())
+        let imported = self.converted();
+        check_counters(&imported.meta)?;
+        Ok(imported)
     }
 
     /// The state as kvd knew it.
@@ -164,6 +168,7 @@ impl Import {
             return Err(error);
         }
         let meta = *own.header.ok_or(DecodeError::Short)?;
+        check_counters(&meta)?;
         let mut rows = Rows::default();
         own.rows.iter().for_each(|(table, id, row)| rows.recover(*table, id, row));
         let keys = self.live.judge(&meta, &rows)?;

@@ -24,7 +24,9 @@ pub(super) fn decode_key(key: &[u8]) -> Result<(ChangeId, bool), DecodeError> {
         return Err(wrong);
     }
     let main = number(&key[..8]).and_then(|main| i64::try_from(main).ok()).map(Revision);
+    // Readers of history go on from the next position, which must exist.
     let sub = number(&key[9..17]).and_then(|sub| u32::try_from(sub).ok());
+    let sub = sub.filter(|sub| *sub < u32::MAX);
     let (Some(main), Some(sub)) = (main, sub) else { return Err(wrong) };
     Ok((ChangeId { main, sub }, tombstone))
 }
@@ -100,6 +102,7 @@ mod tests {
         let key = record_key(change);
         assert_eq!(decode_key(&key), Ok((change, false)));
         assert_eq!(decode_key(&[&key[..], b"t"].concat()), Ok((change, true)));
+        assert!(decode_key(&record_key(ChangeId { sub: u32::MAX, ..change })).is_err());
         for bad in
             [&key[..16], &[&key[..], b"x"].concat(), &[0xff; 17], &[&key[..], b"tt"].concat()]
         {
