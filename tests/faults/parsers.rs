@@ -40,6 +40,7 @@ targets! {
     bbolt: 200,
     codecs: 20_000,
     etcd_wal: 300,
+    grpc_frames: 500,
     journal: 1000,
     log: 400,
     peer_frames: 2000,

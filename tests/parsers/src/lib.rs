@@ -9,6 +9,7 @@ mod bbolt;
 mod codecs;
 mod connection;
 mod etcd_wal;
+mod grpc_frames;
 mod input;
 mod journal;
 mod log;
@@ -33,6 +34,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "bbolt", seeds: bbolt::seeds, check: bbolt::check },
     Target { name: "codecs", seeds: codecs::seeds, check: codecs::check },
     Target { name: "etcd_wal", seeds: etcd_wal::seeds, check: etcd_wal::check },
+    Target { name: "grpc_frames", seeds: grpc_frames::seeds, check: grpc_frames::check },
     Target { name: "journal", seeds: journal::seeds, check: journal::check },
     Target { name: "log", seeds: log::seeds, check: log::check },
     Target { name: "peer_frames", seeds: peer_frames::seeds, check: peer_frames::check },

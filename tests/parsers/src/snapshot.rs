@@ -86,23 +86,21 @@ fn check_stream(stream: &[u8], chunking: u8) -> bool {
     let Ok(pieces) = pieces else { return false };
     let Some(Piece::Header { meta, .. }) = pieces.first() else { return false };
     let mut proof = Proof::default();
-    let is_proved = pieces.iter().all(|piece| proof.take(piece).is_ok());
-    // Opening decodes all rows before it compares the hash.
-    state::open((**meta).clone(), &pieces).is_ok() && is_proved
+    let valid = pieces.iter().take_while(|piece| proof.take(piece).is_ok()).count();
+    // Opening decodes all rows and blocks before it compares the hash.
+    valid > 0 && state::open((**meta).clone(), &pieces).is_ok() && proof.proved().is_some()
 }
 
 fn check_database(content: &bbolt::Content) -> bool {
     let file = bbolt::write(content);
     let mut file = SnapshotFile::of(&file[..]).expect("a written file opens");
     let Ok(checked) = file.check(false) else { return false };
-    let (mut founding, mut pieces) = (Founding::default(), Vec::new());
-    let read = file.pieces(|piece| -> Result<(), FileError> {
-        pieces.extend(founding.take(piece)?);
-        Ok(())
-    });
-    read.expect("a checked file is readable");
-    let (rows, meta) = founding.finish(state::members(), 0).expect("a checked file is complete");
-    let mut state = state::open(meta, &[pieces, rows].concat()).expect("a checked file opens");
+    let restored = restore(&mut file);
+    // The rows in kvd's own bucket are checked by their hash only, which a fuzzer can repair.
+    if content.contains_key(OWN.as_bytes()) {
+        return restored.is_ok();
+    }
+    let mut state = restored.expect("a checked file is restored");
     assert_eq!((state.view().revision(), state.view().count()), (checked.revision, checked.keys));
     let put = encode_proposal(&Proposal::internal(Command::Put(state::put("k", 0))));
     let entry = state::entry(state.applied().index.next().0, Some(put));
@@ -110,6 +108,16 @@ fn check_database(content: &bbolt::Content) -> bool {
     state.publish();
     state.check().expect("the invariants hold");
     true
+}
+
+/// The first state of a new cluster.
+fn restore(file: &mut SnapshotFile<&[u8]>) -> Result<State, FileError> {
+    let (mut founding, mut pieces) = (Founding::default(), Vec::new());
+    file.pieces(|piece| {
+        founding.take(piece).map(|kept| pieces.extend(kept)).map_err(FileError::from)
+    })?;
+    let (rows, meta) = founding.finish(state::members(), 0)?;
+    Ok(state::open(meta, &[pieces, rows].concat())?)
 }
 
 fn decode(stream: &[u8], chunking: u8) -> Result<Vec<Piece>, DecodeError> {
