@@ -196,6 +196,7 @@ fn kvctl_logs_in_again_for_a_later_watch() -> anyhow::Result<()> {
     let output = member.folder.path().join("output");
     let mut command = programs::command(programs::kvctl()?);
     command.args(["--endpoints", &member.url(), "--user=alice:a", "watch", "-i"]);
+    command.stderr(Stdio::null());
     let mut kvctl =
         command.stdin(Stdio::piped()).stdout(std::fs::File::create(&output)?).spawn()?;
     let mut input = kvctl.stdin.take().context("stdin")?;
