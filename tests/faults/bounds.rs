@@ -1,8 +1,11 @@
 //! Requests that ask for more memory or work than a member has. `tests/lab/floods.rs` sends such requests from a thousand
 //! connections.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
+use h2::RecvStream;
 use kvd_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use kvd_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_client::proto::etcdserverpb::request_op::Request as Op;
@@ -14,10 +17,10 @@ use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait;
 use kvd_tests::fault::bulk::{delete_all, fill};
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::metrics::metric;
 use kvd_tests::http;
 use kvd_tests::process::peak_resident_bytes;
 use kvd_tests::raw::{Call, Connection, finish, prefix, put, txn};
+use tokio::time::timeout;
 use tonic::Status;
 
 fn ask(caller: &Caller, url: &str, call: &Call) -> anyhow::Result<Result<usize, Status>> {
@@ -141,7 +144,7 @@ fn a_client_that_takes_no_answers_keeps_others_waiting_only_for_a_while() -> any
 
 /// Each watch begins after the one before has its events, so none shares them with another.
 #[test]
-fn watchers_that_take_no_events_hold_little_memory() -> anyhow::Result<()> {
+fn watchers_wait_while_unread_events_fill_the_budget() -> anyhow::Result<()> {
     let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
     let start_revision = fill(&caller, "key", 8_000, 5_000)? + 1;
@@ -156,24 +159,26 @@ fn watchers_that_take_no_events_hold_little_memory() -> anyhow::Result<()> {
             anyhow::Ok(Connection::open(url).await?.begin(&watch).await?.await?.into_body())
         })
     };
-    let lagging = || metric(url, "etcd_debugging_mvcc_slow_watcher_total");
-    let before = peak_resident_bytes(cluster.members()[0].pid())?;
+    let receive = |answers: &mut RecvStream, patience| {
+        let events = async {
+            // The first response only says that the watch was created.
+            while answers.data().await.context("the watch goes on")??.len() < 1_000 {}
+            anyhow::Ok(())
+        };
+        caller.run(|_| async { timeout(patience, events).await }).ok().transpose()
+    };
     let mut unread = Vec::new();
     // The budget has room for six revisions of 40 MB.
     for _ in 0..6 {
         let mut answers = open()?;
-        let mut bytes = 0;
-        while bytes < 1_000 {
-            bytes += caller.run(|_| answers.data()).context("the watch goes on")??.len();
-        }
+        ensure!(receive(&mut answers, wait::TIMEOUT)?.is_some());
         unread.push(answers);
     }
-    let _waiting = open()?;
-    wait::until("the next watcher waits", || Ok(lagging()? == Some(1)))?;
-    let grown = peak_resident_bytes(cluster.members()[0].pid())? - before;
-    ensure!(grown < 400 << 20, "{grown} bytes");
+    let mut waiting = open()?;
+    ensure!(receive(&mut waiting, Duration::from_secs(2))?.is_none(), "it did not wait");
     drop(unread);
-    wait::until("it has its events", || Ok(lagging()? == Some(0)))
+    ensure!(receive(&mut waiting, wait::TIMEOUT)?.is_some());
+    Ok(())
 }
 
 /// Together they have many times the memory that the member takes. Those that are not compressed must also get through

@@ -1,7 +1,7 @@
 //! Every read as a type: what is read, apart from the caller and from how fresh the answer must be.
 
 use crate::auth::{Need, of_range, of_txn};
-use crate::command::{AlarmKind, ClusterVersion, RangeQuery, Txn};
+use crate::command::{AlarmKind, ClusterVersion, RangeQuery, Txn, TxnOp};
 use crate::ids::{Index, MemberId};
 use crate::meter::Cost;
 use crate::mvcc::hash::KvHash;
@@ -124,6 +124,13 @@ impl Query for ReadTxn {
     }
 
     fn read(&self, view: &View, access: Access) -> QueryResult<TxnAnswer> {
+        // etcd sends a nested transaction through its log, so this alarm stops it.
+        let mut ops = self.0.success.iter().chain(&self.0.failure);
+        if view.parts.tables.is_raised(AlarmKind::Corrupt)
+            && ops.any(|op| matches!(op, TxnOp::Txn(_)))
+        {
+            return Ok(Err(Rejection::Corrupt));
+        }
         view.txn(&self.0, access)
     }
 }

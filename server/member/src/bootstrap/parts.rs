@@ -54,14 +54,7 @@ impl Starting {
         let telling = self.config.limits.state_compare_interval;
         self.peer_side.runs(raft.clone(), Arc::clone(&proposer), Arc::clone(&leases), telling);
         let stores = Arc::clone(&self.world.stores);
-        let watches = Watches::new(
-            applier.feed().clone(),
-            applier.published().clone(),
-            watch_readers,
-            self.world.fatal.clone(),
-            self.world.meters.watches.clone(),
-            self.budgets.events.clone(),
-        );
+        let watches = self.watches(&applier, watch_readers);
         Arc::new(Node {
             own: self.own,
             limits: self.config.limits.clone(),
@@ -95,6 +88,17 @@ impl Starting {
             odd_members: Mutex::default(),
             ranges: self.world.meters.reads.ranges.clone(),
         })
+    }
+
+    fn watches(&self, applier: &Applier, readers: ReaderPool) -> Watches {
+        Watches::new(
+            applier.feed().clone(),
+            applier.published().clone(),
+            readers,
+            self.world.fatal.clone(),
+            self.world.meters.watches.clone(),
+            self.budgets.events.clone(),
+        )
     }
 
     fn log_for_backups(&self) -> LogStore {
