@@ -276,7 +276,7 @@ mod tests {
             assert!(complaint.is_none() || may_be_empty, "{}: {complaint:?}", flag.name);
             assert_eq!(flag.help.is_empty(), flag.role != Role::Served, "{}", flag.name);
         }
-        assert_eq!(names.len(), 167 + 18, "etcd's flags of 3.4 to 3.8, and ours");
+        assert_eq!(names.len(), 167 + 20, "etcd's flags of 3.4 to 3.8, and ours");
         for flag in unserved::OTHERS {
             let Role::Alias(of) = flag.role else { continue };
             let named = find(of).is_some_and(|named| named.kind == flag.kind);

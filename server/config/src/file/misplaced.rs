@@ -109,18 +109,18 @@ fn is_off(flag: &Flag, value: &str) -> bool {
 /// The protecting flag that the key at `path` stands for, however it is spelt.
 fn meant(path: &[&str]) -> Option<&'static Flag> {
     let key = letters(path.last()?);
+    // `tls-max-version` is no misspelt `tls-min-version`.
+    let is_flag = flags::all().any(|flag| letters(flag.name) == key);
     let is_like = |name: &&str| {
         let name = letters(name);
-        key.ends_with(&name) || strsim::osa_distance(&key, &name) <= name.len() / LETTERS_PER_SLIP
+        let slips = if is_flag { 0 } else { name.len() / LETTERS_PER_SLIP };
+        key.ends_with(&name) || strsim::osa_distance(&key, &name) <= slips
     };
     let (clients, peers, _) = PROTECTING
         .iter()
         .find(|(clients, peers, endings)| [*clients, *peers].iter().chain(*endings).any(is_like))?;
-    // `tls-max-version` is no misspelt `tls-min-version`.
-    let is_other =
-        |flag: &Flag| ![*clients, *peers].contains(&flag.name) && letters(flag.name) == key;
     let is_of_peers = path.iter().any(|part| letters(part).contains("peer"));
-    flags::find(if is_of_peers { peers } else { clients }).filter(|_| !flags::all().any(is_other))
+    flags::find(if is_of_peers { peers } else { clients })
 }
 
 /// The letters and digits of a name, in lower case.
