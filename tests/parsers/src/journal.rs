@@ -1,10 +1,13 @@
 //! The journal of a backup: a decoded entry survives a round trip, and the entries leave a valid state or are refused.
 
 use std::iter;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::codec::command_name;
 use kvd_core::command::Entry;
+use kvd_core::snapshot::etcd::Replay;
 use kvd_offline::{Noted, decode, encode};
 
 use crate::input::{Input, seed};
@@ -38,7 +41,7 @@ pub(crate) fn check(input: Input<'_>) -> bool {
             iter::zip(1.., input.parts()).map(entry).flat_map(frame).collect()
         }
     };
-    let mut state = state::empty();
+    let mut replay = Replay::new(Arc::new(MemStore::new()), None).expect("an empty store opens");
     while let Some(noted) = decode(&mut journal).transpose() {
         let Ok(noted) = noted else { return false };
         // The secret of tokens is not written again.
@@ -47,13 +50,11 @@ pub(crate) fn check(input: Input<'_>) -> bool {
             encode(&noted, &mut again);
             assert_eq!(decode(&mut again.into()).expect("it was valid").as_ref(), Some(&noted));
         }
-        if state.apply(&noted.entry, input.chunking.is_multiple_of(2)).is_err() {
+        if replay.follow(&noted.entry).is_err() {
             return false;
         }
     }
-    state.publish();
-    state.check().expect("the invariants hold");
-    state::check_transfer(state.capture());
+    state::check_transfer(replay.capture());
     true
 }
 

@@ -11,7 +11,7 @@ use super::log::Entry;
 use super::request::{self, Request};
 use crate::auth::{Need, of_command};
 use crate::checkpoint::CheckpointStore;
-use crate::codec::{self, DecodeError};
+use crate::codec::{self, DecodeError, counter};
 use crate::command::{self, Actor, ClusterVersion, Command, Proposal, Put, Txn, TxnOp};
 use crate::ids::{LeaseId, LogId, MemberId};
 use crate::mvcc::history::store_failed;
@@ -71,6 +71,9 @@ impl Replay {
 
     /// Applies the next entry of a log of ours.
     pub fn follow(&mut self, entry: &command::Entry) -> Result<(), Fatal> {
+        let at = entry.log_id;
+        let counters = counter("index", at.index.0).and(counter("term", at.term.0));
+        counters.map_err(|error| Fatal::Entry { at, reason: error.to_string() })?;
         self.state.apply(entry, false)?;
         self.state.publish();
         if self.state.unsealed_bytes() >= CHECKPOINT_BYTES {
@@ -277,6 +280,17 @@ mod tests {
         assert!(!log.apply(4, &put("a")));
         log.apply(10, &alarm(2));
         assert!(log.apply(4, &put("a")));
+    }
+
+    /// A restore adds to the index and the term.
+    #[test]
+    fn an_entry_whose_counters_could_overflow_is_refused() {
+        for (index, term) in [(u64::MAX, 1), (1, u64::MAX)] {
+            let log_id = LogId { index: Index(index), term: Term(term), node: MemberId(0) };
+            let entry = command::Entry { log_id, proposal: None, membership: None };
+            let refused = Log::new().replay.follow(&entry).unwrap_err();
+            assert!(refused.to_string().contains("above the limit"), "{refused}");
+        }
     }
 
     #[test]
