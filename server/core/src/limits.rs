@@ -11,8 +11,8 @@ pub const BLOCK_BYTES_MAX: usize = 6 * 1024;
 /// Largest time to live of a lease, in seconds; etcd's `MaxLeaseTTL`. A larger one is refused with `LeaseTtlTooLarge`.
 pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Largest revision, index, term or version in a snapshot or journal; a file with a larger one is refused. The key index has 60
-/// bits for a revision, and a restored cluster goes on counting.
+/// Largest revision, index, term or version in a snapshot or journal; a file with a larger one is refused. The key index
+/// has 60 bits for a revision, and a restored cluster goes on counting.
 pub const COUNTER_MAX: u64 = 1_000_000_000_000_000_000;
 
 /// Bytes that a lease without keys counts against the quota: about the memory that it takes (`tests/core/lease_memory.rs`).
