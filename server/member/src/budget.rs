@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use kvd_core::limits::{ANSWER_BYTES_AHEAD, TXN_WORK_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
@@ -32,9 +33,9 @@ const STEP_WITHOUT_PAUSE: Duration = Duration::from_millis(2);
 #[derive(Debug)]
 pub struct Budgets {
     /// The bytes that connections buffer for requests which wait for `received` or `decoded`. Nothing waits for it.
-    pub waiting: Budget,
+    waiting: Budget,
     /// Large messages as they arrive.
-    pub received: Budget,
+    received: Budget,
     /// Requests from their decompression or decoding until they are answered.
     pub decoded: Budget,
     /// Answers, until they are sent.
@@ -58,6 +59,7 @@ impl Budgets {
         let single = |uncounted, bytes| Budget::new(patience, uncounted, &[(u64::MAX, bytes)]);
         let by_size = |large_bytes| {
             let classes = [
+                (SMALL_SHARE_BYTES / 4, SMALL_SHARES_BYTES),
                 (SMALL_SHARE_BYTES, SMALL_SHARES_BYTES),
                 (ANSWER_BYTES_AHEAD, MEDIUM_SHARES_BYTES),
                 (u64::MAX, large_bytes),
@@ -82,18 +84,34 @@ impl Budgets {
         Arc::new(Self::new(1 << 20, Duration::ZERO))
     }
 
-    /// Takes a share for a request. `buffered` is what the request holds beyond its shares while it waits.
-    pub async fn admit(
-        &self,
-        budget: &Budget,
-        bytes: u64,
-        buffered: u64,
-    ) -> Result<Share, Unavailable> {
-        if let Some(share) = budget.try_take(bytes) {
+    /// Takes the share for receiving a message. `buffered` is what its connection holds of it while it waits.
+    pub async fn receive(&self, bytes: u64, buffered: u64) -> Result<Share, Unavailable> {
+        if let Some(share) = self.received.try_take(bytes) {
             return Ok(share);
         }
         let _waiting = self.waiting.try_take(buffered).ok_or(Unavailable::TooManyRequests)?;
-        budget.take(bytes).await
+        self.received.take(bytes).await
+    }
+
+    /// Takes the share for decoding and serving a request. Connections take turns, so one with many requests does not
+    /// keep the others waiting.
+    pub async fn decode(
+        &self,
+        client: Option<&Client>,
+        bytes: u64,
+        buffered: u64,
+    ) -> Result<Share, Unavailable> {
+        if let Some(share) = self.decoded.try_take(bytes) {
+            return Ok(share);
+        }
+        let _waiting = self.waiting.try_take(buffered).ok_or(Unavailable::TooManyRequests)?;
+        let in_turn = async {
+            let _turn =
+                OptionFuture::from(client.map(|client| client.connection.turn.lock())).await;
+            self.decoded.take(bytes).await
+        };
+        let share = Box::pin(timeout(self.decoded.patience, in_turn)).await;
+        share.map_err(|_elapsed| Unavailable::TooManyRequests)?
     }
 
     /// Runs a step that keeps this thread busy for milliseconds, such as unpacking a large message. Such steps take
@@ -136,7 +154,7 @@ struct Pool {
 /// The shares that wait for their clients, by the time from which a client counts as stalled.
 #[derive(Debug, Default)]
 struct Waits {
-    clients: BTreeMap<WaitId, Hangup>,
+    clients: BTreeMap<WaitId, Shutdown>,
     count: u64,
 }
 
@@ -213,22 +231,27 @@ impl Pool {
         while let Some(first) = waits.clients.first_entry()
             && first.key().0 <= now
         {
-            first.remove().0.begin();
+            first.remove().begin();
         }
     }
 }
 
-/// Ends a client's connection. It does not distinguish clients, so all are equal.
+/// What the requests of one connection share. It does not distinguish clients, so all are equal.
 #[derive(Clone, Debug, Default)]
-pub struct Hangup(pub Shutdown);
+pub struct Connection {
+    /// Ends the connection.
+    pub hangup: Shutdown,
+    /// Held by the one request that waits for [`Budgets::decoded`].
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
 
-impl PartialEq for Hangup {
+impl PartialEq for Connection {
     fn eq(&self, _other: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Hangup {}
+impl Eq for Connection {}
 
 /// A part of a budget, which is free again when this is dropped.
 #[derive(Debug, Default)]
@@ -279,7 +302,7 @@ impl Share {
             let allowed = STALL_GRACE + Duration::from_secs(bytes / STALL_BYTES_PER_SECOND);
             waits.count += 1;
             let id = (Instant::now() + allowed, waits.count);
-            waits.clients.insert(id, client.hangup.clone());
+            waits.clients.insert(id, client.connection.hangup.clone());
             *wait = Some(id);
         }
     }
@@ -358,12 +381,12 @@ mod tests {
         second.wait_for(Some(&done), 32 << 10);
         second.wait_for(None, 0);
         tokio::time::advance(10 * STALL_GRACE).await;
-        assert!(!stalled.hangup.0.is_begun());
+        assert!(!stalled.connection.hangup.is_begun());
         let connection = async {
-            stalled.hangup.0.begun().await;
+            stalled.connection.hangup.begun().await;
             drop(first);
         };
         let (share, ()) = tokio::join!(budget.take(32 << 10), connection);
-        assert!(share.is_ok() && !done.hangup.0.is_begun());
+        assert!(share.is_ok() && !done.connection.hangup.is_begun());
     }
 }

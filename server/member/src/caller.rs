@@ -8,7 +8,7 @@ use kvd_core::command::{Actor, Trace};
 use kvd_core::ids::RequestId;
 use tokio::time::Instant;
 
-use crate::budget::Hangup;
+use crate::budget::Connection;
 
 /// A client that did not say who it is.
 static NOBODY: Actor = Actor { user: String::new(), auth_revision: Actor::PRESENT };
@@ -66,8 +66,8 @@ pub struct Client {
     pub address: Option<IpAddr>,
     /// The common name of its certificate, which was checked.
     pub common_name: Option<String>,
-    /// Ends its connection.
-    pub hangup: Hangup,
+    /// Its connection.
+    pub connection: Connection,
 }
 
 /// Comes with every request into the member.

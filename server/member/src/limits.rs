@@ -194,10 +194,11 @@ pub const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
 /// Bytes of a request or an answer that no budget counts: its call takes more than that anyway.
 pub(crate) const UNCOUNTED_BYTES: u64 = 4 << 10;
 
-/// Bytes up to which a share of a budget is small. Up to 1 MiB it is medium, and beyond that large.
+/// Bytes up to which a share of a budget is small; those up to a quarter of it have a pool of their own. Up to 1 MiB a
+/// share is medium, and beyond that large.
 pub(crate) const SMALL_SHARE_BYTES: u64 = 64 << 10;
 
-/// Bytes of all small shares, in each budget that has classes. Further requests wait, and after the request timeout they
+/// Bytes of each pool of small shares. Further requests wait, and after the request timeout they
 /// get `etcdserver: too many requests`; the same holds for the next three limits.
 pub(crate) const SMALL_SHARES_BYTES: u64 = 16 << 20;
 
@@ -222,6 +223,10 @@ pub(crate) const STALL_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// The work up to which a request is brief: it runs without waiting for long ones.
 pub(crate) const BRIEF_WORK: u64 = 256 << 10;
+
+/// The work of one byte of a proposal, which is written to the log and to a checkpoint. So about 16 MiB of large writes
+/// are in flight, and a small one does not wait long behind them.
+pub(crate) const PROPOSAL_BYTE_WORK: u64 = 4;
 
 /// Bytes of memory up to which an answer is built before it has its share of the budget.
 pub(crate) const BRIEF_ANSWER_BYTES: u64 = 4 << 20;

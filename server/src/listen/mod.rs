@@ -277,7 +277,7 @@ async fn connection(
     if refusing.is_some() {
         limits.age = Age { max: Some(LINGER_DEADLINE), grace: Some(LINGER_DEADLINE) };
     }
-    let (hangup, address) = (client.hangup.0.clone(), client.address);
+    let (hangup, address) = (client.connection.hangup.clone(), client.address);
     let services = Introducing { services: refusing.unwrap_or(services), client: Arc::new(client) };
     let served = async {
         match begun.speech() {

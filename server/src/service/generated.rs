@@ -62,26 +62,24 @@ fn framed(message: Bytes) -> [Result<Bytes, Status>; 2] {
     [Ok(Bytes::copy_from_slice(&prefix(message.len() as u64))), Ok(message)]
 }
 
-/// The messages of a stream. Each keeps its share until the service asks for the next one.
+/// The messages of a stream. A small one keeps its share until the service has taken it.
 fn messages<B>(incoming: Incoming<B>, client: Option<Arc<Client>>) -> Body
 where
     B: HttpBody<Data = Bytes, Error = axum::Error> + Unpin + Send + 'static,
 {
-    let shares = (Share::default(), Share::default());
-    let messages = stream::try_unfold((incoming, client, shares), |state| async move {
-        let (mut incoming, client, (mut largest, last)) = state;
-        // tonic keeps a buffer for the largest message until the stream ends.
-        if last.bytes() > largest.bytes().max(4 * SMALL_MESSAGE_BYTES as u64) {
-            largest = last;
-        } else {
-            drop(last);
-        }
-        let Some((message, mut share)) = incoming.next().await? else { return Ok(None) };
-        share.wait_for(client.as_deref(), message.len() as u64);
-        let next = (stream::iter(framed(message)), (incoming, client, (largest, share)));
-        Ok::<_, Status>(Some(next))
+    let messages = stream::try_unfold(incoming, |mut incoming| async move {
+        Ok::<_, Status>(incoming.next().await?.map(|next| (next, incoming)))
     });
-    Body::from_stream(messages.try_flatten())
+    // tonic keeps a buffer for the largest message as long as it has this body, even after the client's last message.
+    let mut largest = Share::default();
+    let frames = messages.map_ok(move |(message, mut share)| {
+        share.wait_for(client.as_deref(), message.len() as u64);
+        if message.len() > SMALL_MESSAGE_BYTES && share.bytes() > largest.bytes() {
+            share = std::mem::replace(&mut largest, share);
+        }
+        stream::iter(framed(share.attach(message)))
+    });
+    Body::from_stream(frames.try_flatten())
 }
 
 /// Counts an answer that is built already against the budget, or refuses the call.

@@ -99,8 +99,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         if length > SMALL_MESSAGE_BYTES.max(self.unread.len()) {
             // Flow control holds the rest of the message back while it waits.
             let (budgets, bytes) = (&self.intake.budgets, length as u64);
-            let admitted =
-                budgets.admit(&budgets.received, bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
+            let admitted = budgets.receive(bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
             share = admitted.await.map_err(status::unavailable)?;
             share.wait_for(self.client.as_deref(), bytes);
         }
@@ -111,9 +110,10 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
     /// Takes the memory for decoding a message, and returns it uncompressed.
     async fn admit(&mut self, is_packed: bool, message: Bytes) -> Result<(Bytes, Share), Status> {
         let Intake { budgets, bytes_max, txn_parts_max } = &self.intake;
+        let client = self.client.as_deref();
         let buffered = message.len().min(SMALL_MESSAGE_BYTES) as u64;
         let take = async |bytes| {
-            budgets.admit(&budgets.decoded, bytes, buffered).await.map_err(status::unavailable)
+            budgets.decode(client, bytes, buffered).await.map_err(status::unavailable)
         };
         let small = match is_packed {
             false => Some(message.clone()),

@@ -14,7 +14,7 @@ use super::metered::excess;
 use super::{Node, RequestError, Unavailable};
 use crate::Caller;
 use crate::budget::Share;
-use crate::limits::{ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE};
+use crate::limits::{PROPOSAL_BYTE_WORK, ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE};
 use crate::peer::identity::BOUNDS_SINCE;
 
 /// Rations the writes of all users without a role. As in etcd, they may grant and revoke leases, although they can attach
@@ -79,7 +79,9 @@ impl Node {
         // Its keys and values are parts of the connection's buffer, and the View would hold up compaction.
         drop((proposal, view));
         let share = self.budgets.answers.take(cost.answer).await?;
-        let work = cost.work.max(KEY_WORK * cost.keys) + cost.answer;
+        let work = cost.work.max(KEY_WORK * cost.keys)
+            + cost.answer
+            + PROPOSAL_BYTE_WORK * encoded.len() as u64;
         let turn = self.budgets.applying.take(work).await?;
         let applied = if turn.bytes() == 0 {
             self.proposer.propose(encoded).await?

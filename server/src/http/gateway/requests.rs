@@ -72,8 +72,7 @@ impl Requests {
             let rest = self.body.size_hint().upper().and_then(|rest| usize::try_from(rest).ok());
             let whole = rest.map_or(bytes_max, |rest| length.saturating_add(rest).min(bytes_max));
             let (budgets, bytes) = (&self.intake.budgets, whole as u64);
-            let admitted =
-                budgets.admit(&budgets.received, bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
+            let admitted = budgets.receive(bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
             self.share = admitted.await.map_err(status::unavailable)?;
             self.share.wait_for(self.client.as_deref(), bytes);
             self.buffer.reserve(whole - self.buffer.len());

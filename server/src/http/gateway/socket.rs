@@ -43,7 +43,7 @@ pub(super) async fn serve<F: Future<Output = Response>>(
     let body = ReceiverStream::new(body).map(Ok::<_, Infallible>);
     tokio::select! {
         () = answer(answers, budgets, &client, call(Body::from_stream(body))) => {}
-        () = client.hangup.0.begun() => {}
+        () = client.connection.hangup.begun() => {}
         // A WebSocket cannot be closed in one direction only: after the client closes it, no answer can be sent, so the
         // call ends.
         () = read(messages, lines) => {}
