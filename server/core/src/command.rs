@@ -370,6 +370,17 @@ impl Txn {
             && self.success.iter().chain(&self.failure).all(is_brief)
     }
 
+    /// Whether a branch reads more than a single key at a given revision, at any depth.
+    pub(crate) fn scans_history(&self) -> bool {
+        self.success.iter().chain(&self.failure).any(|op| match op {
+            TxnOp::Range(query) => {
+                query.revision.is_some() && !matches!(query.range, KeyRange::Key(_))
+            }
+            TxnOp::Txn(txn) => txn.scans_history(),
+            TxnOp::Put(_) | TxnOp::DeleteRange(_) => false,
+        })
+    }
+
     /// Whether a branch contains a put, at any depth.
     pub fn puts(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {

@@ -81,6 +81,11 @@ impl Meter {
         count(&self.keys, self.limit.keys, |used| used.saturating_add(keys))
     }
 
+    /// Stops a read at once if it is known to look at too many keys.
+    pub(crate) fn expect(&self, keys: u64) -> Result<(), ReadError> {
+        if keys > self.limit.keys { self.look(keys) } else { Ok(()) }
+    }
+
     pub(crate) fn work(&self, work: u64) -> Result<(), ReadError> {
         count(&self.work, self.limit.work, |used| used.saturating_add(work))
     }

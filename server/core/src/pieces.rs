@@ -25,7 +25,9 @@ impl KvPieces {
     pub(crate) fn new(view: &View, query: &RangeQuery, mut left: Large) -> Self {
         left.sorted.reverse();
         // The caller's read, with its limits, ends before the pieces are read.
-        Self { view: View::of(Arc::clone(&view.parts)), query: query.clone(), left, after: None }
+        let view = View::of(Arc::clone(&view.parts));
+        let query = RangeQuery { range: query.range.copied(), ..query.clone() };
+        Self { view, query, left, after: None }
     }
 
     /// Bytes of the keys that are not read yet.

@@ -19,6 +19,22 @@ pub enum KeyRange {
 }
 
 impl KeyRange {
+    /// A copy that does not keep the message in memory which this range is a part of.
+    pub(crate) fn copied(&self) -> Self {
+        let copy = |key: &Bytes| Bytes::copy_from_slice(key);
+        match self {
+            Self::Key(key) => Self::Key(copy(key)),
+            Self::From(start) => Self::From(copy(start)),
+            Self::Between { start, end } => Self::Between { start: copy(start), end: copy(end) },
+        }
+    }
+
+    /// Bytes of its bounds.
+    pub(crate) fn bytes(&self) -> u64 {
+        let end = if let Self::Between { end, .. } = self { end.len() } else { 0 };
+        (self.start().len() + end) as u64
+    }
+
     /// Converts etcd's pair: no end means one key; an end of one zero byte means the key and all keys after it.
     pub fn new(key: Bytes, range_end: Bytes) -> Self {
         match range_end.as_ref() {

@@ -5,6 +5,7 @@
 //! holds a share of it. So those who wait cannot block each other for ever.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -151,14 +152,22 @@ struct Pool {
     waits: Mutex<Waits>,
 }
 
-/// The shares that wait for their clients, by the time from which a client counts as stalled.
+/// The shares that wait for their clients.
 #[derive(Debug, Default)]
 struct Waits {
-    clients: BTreeMap<WaitId, Shutdown>,
+    /// By their numbers, which grow, so that connections end in the same order in every simulation.
+    shares: BTreeMap<u64, Wait>,
     count: u64,
+    /// When they were last looked at.
+    looked: Option<Instant>,
 }
 
-type WaitId = (Instant, u64);
+#[derive(Debug)]
+struct Wait {
+    connection: Connection,
+    /// A moment at which the connection was not stalled, and its bytes until then.
+    since: (Instant, u64),
+}
 
 impl Budget {
     /// `classes` has the largest share and the bytes of each pool.
@@ -171,10 +180,11 @@ impl Budget {
         Self { patience, uncounted_bytes, pools: pools.collect() }
     }
 
-    /// A share, if it is free now and no request waits for one.
+    /// A share, if it is free now and no request waits for one. Otherwise it ends the connections of stalled clients.
     pub fn try_take(&self, bytes: u64) -> Option<Share> {
         let Some((pool, permits)) = self.pool(bytes) else { return Some(Share::default()) };
-        let permit = Arc::clone(&pool.free).try_acquire_many_owned(permits).ok()?;
+        let permit = Arc::clone(&pool.free).try_acquire_many_owned(permits);
+        let permit = permit.inspect_err(|_none_free| pool.end_stalled()).ok()?;
         Some(Share::of(pool, permit))
     }
 
@@ -202,8 +212,18 @@ impl Budget {
 
     /// The largest share that is free now.
     pub(crate) fn free_bytes(&self) -> u64 {
-        let free = self.pools.last().map_or(0, |pool| pool.free.available_permits());
+        let Some(pool) = self.pools.last() else { return self.uncounted_bytes };
+        let free = pool.free.available_permits();
+        if free < pool.permits as usize / 2 {
+            pool.end_stalled();
+        }
         (free as u64 * 1024).max(self.uncounted_bytes)
+    }
+
+    /// Whether a share of this size would have to wait.
+    pub(crate) fn lacks(&self, bytes: u64) -> bool {
+        self.pool(bytes)
+            .is_some_and(|(pool, permits)| pool.free.available_permits() < permits as usize)
     }
 
     /// The pool and the permits of a share that is counted. A request that is larger than its pool runs alone.
@@ -228,10 +248,19 @@ impl Pool {
 
     fn end_stalled(&self) {
         let (mut waits, now) = (self.waits(), Instant::now());
-        while let Some(first) = waits.clients.first_entry()
-            && first.key().0 <= now
-        {
-            first.remove().begin();
+        if waits.looked.is_some_and(|looked| now < looked + LOOK) {
+            return;
+        }
+        waits.looked = Some(now);
+        for Wait { connection, since } in waits.shares.values_mut() {
+            let (moved, took) = (connection.moved(), now - since.0);
+            if took < STALL_GRACE {
+                continue;
+            }
+            if moved - since.1 < STALL_BYTES_PER_SECOND * took.as_secs() {
+                connection.hangup.begin();
+            }
+            *since = (now, moved);
         }
     }
 }
@@ -243,6 +272,18 @@ pub struct Connection {
     pub hangup: Shutdown,
     /// Held by the one request that waits for [`Budgets::decoded`].
     turn: Arc<tokio::sync::Mutex<()>>,
+    moved: Arc<AtomicU64>,
+}
+
+impl Connection {
+    /// Counts bytes that were sent or received.
+    pub fn count(&self, bytes: usize) {
+        self.moved.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    fn moved(&self) -> u64 {
+        self.moved.load(Ordering::Relaxed)
+    }
 }
 
 impl PartialEq for Connection {
@@ -261,7 +302,7 @@ pub struct Share(Option<Taken>);
 struct Taken {
     pool: Arc<Pool>,
     permit: OwnedSemaphorePermit,
-    wait: Option<WaitId>,
+    wait: Option<u64>,
 }
 
 impl Share {
@@ -287,23 +328,22 @@ impl Share {
         }
     }
 
-    /// From now on, the share ends when the client has sent or received this many bytes. If that takes too long while
-    /// other requests wait, the client's connection is ended. Without a client, this takes back the last call.
-    pub fn wait_for(&mut self, client: Option<&Client>, bytes: u64) {
+    /// From now on, only this client keeps the share from ending: it has to send or to receive. If its connection stalls
+    /// while other requests lack the memory, it is ended. Without a client, this takes back the last call.
+    pub fn wait_for(&mut self, client: Option<&Client>) {
         let Some(Taken { pool, wait, .. }) = &mut self.0 else { return };
         if wait.is_none() && client.is_none() {
             return;
         }
         let mut waits = pool.waits();
         if let Some(before) = wait.take() {
-            waits.clients.remove(&before);
+            waits.shares.remove(&before);
         }
-        if let Some(client) = client {
-            let allowed = STALL_GRACE + Duration::from_secs(bytes / STALL_BYTES_PER_SECOND);
+        if let Some(Client { connection, .. }) = client {
             waits.count += 1;
-            let id = (Instant::now() + allowed, waits.count);
-            waits.clients.insert(id, client.connection.hangup.clone());
-            *wait = Some(id);
+            let (number, since) = (waits.count, (Instant::now(), connection.moved()));
+            waits.shares.insert(number, Wait { connection: connection.clone(), since });
+            *wait = Some(number);
         }
     }
 
@@ -315,7 +355,7 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.wait_for(None, 0);
+        self.wait_for(None);
     }
 }
 
@@ -375,18 +415,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stalled_client_is_cut_off_only_for_a_request_that_waits() {
-        let (budget, stalled, done) = (budget(), Client::default(), Client::default());
-        let [mut first, mut second] = [(); 2].map(|()| budget.try_take(32 << 10).unwrap());
-        first.wait_for(Some(&stalled), 32 << 10);
-        second.wait_for(Some(&done), 32 << 10);
-        second.wait_for(None, 0);
-        tokio::time::advance(10 * STALL_GRACE).await;
-        assert!(!stalled.connection.hangup.is_begun());
+        let (budget, [stalled, slow, done]) = (budget(), [(); 3].map(|()| Client::default()));
+        let [mut first, mut second, mut third] =
+            [(); 3].map(|()| budget.try_take(20 << 10).unwrap());
+        first.wait_for(Some(&stalled));
+        second.wait_for(Some(&slow));
+        third.wait_for(Some(&done));
+        third.wait_for(None);
+        tokio::time::advance(Duration::from_secs(100)).await;
+        slow.connection.count(100 * usize::try_from(STALL_BYTES_PER_SECOND).unwrap());
+        let is_ended = |client: &Client| client.connection.hangup.is_begun();
+        assert!(!is_ended(&stalled));
         let connection = async {
             stalled.connection.hangup.begun().await;
             drop(first);
         };
-        let (share, ()) = tokio::join!(budget.take(32 << 10), connection);
-        assert!(share.is_ok() && !done.connection.hangup.is_begun());
+        let (share, ()) = tokio::join!(budget.take(20 << 10), connection);
+        assert!(share.is_ok() && !is_ended(&slow) && !is_ended(&done));
     }
 }

@@ -216,10 +216,10 @@ pub(crate) const WAITING_BYTES: u64 = 128 << 20;
 
 /// Time after which a client that neither sends its request nor takes its answer loses its connection, if other requests
 /// wait for that memory.
-pub(crate) const STALL_GRACE: Duration = Duration::from_secs(5);
+pub(crate) const STALL_GRACE: Duration = Duration::from_secs(3);
 
-/// Bytes of a message for which its client gets one second more than [`STALL_GRACE`].
-pub(crate) const STALL_BYTES_PER_SECOND: u64 = 1 << 20;
+/// Bytes per second, over at least [`STALL_GRACE`], below which a connection stalls.
+pub(crate) const STALL_BYTES_PER_SECOND: u64 = 32 << 10;
 
 /// The work up to which a request is brief: it runs without waiting for long ones.
 pub(crate) const BRIEF_WORK: u64 = 256 << 10;

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
+use kvd_member::budget::Connection;
 use kvd_member::net::BoxIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
@@ -31,6 +32,8 @@ pub(super) struct Begun {
     /// Number of bytes of `first` that were passed on.
     taken: usize,
     rest: BoxIo,
+    /// Learns how many bytes move, which tells a slow client from one that stalls.
+    pub(super) connection: Connection,
     /// Counts the connection towards the limit, even after it became a WebSocket.
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -39,7 +42,14 @@ impl Begun {
     /// Reads until the protocol is known; `None` if the connection ended before it sent anything.
     pub(super) async fn read(rest: BoxIo, permit: Option<OwnedSemaphorePermit>) -> Option<Self> {
         let first = [0; HTTP2_PREFACE.len()];
-        let mut begun = Self { first, filled: 0, taken: 0, rest, _permit: permit };
+        let mut begun = Self {
+            first,
+            filled: 0,
+            taken: 0,
+            rest,
+            connection: Connection::default(),
+            _permit: permit,
+        };
         while begun.filled < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(begun.seen()) {
             match begun.rest.read(&mut begun.first[begun.filled..]).await {
                 Ok(0) => return (begun.filled > 0).then_some(begun),
@@ -74,7 +84,10 @@ impl AsyncRead for Begun {
     ) -> Poll<io::Result<()>> {
         let left = &self.first[self.taken..self.filled];
         if left.is_empty() {
-            return Pin::new(&mut self.rest).poll_read(context, into);
+            let before = into.filled().len();
+            ready!(Pin::new(&mut self.rest).poll_read(context, into))?;
+            self.connection.count(into.filled().len() - before);
+            return Poll::Ready(Ok(()));
         }
         let moved = left.len().min(into.remaining());
         into.put_slice(&left[..moved]);
@@ -89,7 +102,9 @@ impl AsyncWrite for Begun {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.rest).poll_write(context, bytes)
+        let written = ready!(Pin::new(&mut self.rest).poll_write(context, bytes))?;
+        self.connection.count(written);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_write_vectored(
@@ -97,7 +112,9 @@ impl AsyncWrite for Begun {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.rest).poll_write_vectored(context, slices)
+        let written = ready!(Pin::new(&mut self.rest).poll_write_vectored(context, slices))?;
+        self.connection.count(written);
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {

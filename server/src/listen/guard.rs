@@ -99,7 +99,7 @@ impl Guard {
                 let refusing = self.refuse_stranger(certificate.as_ref(), from).await;
                 let common_name = certificate.map(|certificate| certificate.common_name);
                 let common_name = common_name.filter(|name| !name.is_empty());
-                let client = Client { address, common_name, ..Client::default() };
+                let client = Client { address, common_name, connection: begun.connection.clone() };
                 return Some(Admitted { begun, client, refusing });
             }
             Err(refused) => refused,

@@ -13,7 +13,7 @@ use super::caller;
 use super::recipe::{
     Goal, QueuedKey, Recipes, first_created, plain, prefix, retain, revision, under,
 };
-use super::retained::Share;
+use super::retained::Claim;
 
 /// Serves Election.
 pub(crate) struct ElectionService {
@@ -40,9 +40,9 @@ impl Election for ElectionService {
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
-        let share = Share::of(&request)?;
+        let claim = Claim::of(&request)?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let (name, value) = retain(&share, name, value)?;
+        let (name, value) = retain(&claim, name, value)?;
         let waited = recipes.wait_in_queue(Goal::Lead, name.clone(), lease, value);
         let QueuedKey { header, key, created, lease } = waited.await?;
         let leader = Some(pb::LeaderKey { name, key, rev: created, lease });
@@ -81,8 +81,8 @@ impl Election for ElectionService {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
-        let share = Share::of(&request)?;
-        let (name, _no_value) = retain(&share, request.into_inner().name, Bytes::new())?;
+        let claim = Claim::of(&request)?;
+        let (name, _no_value) = retain(&claim, request.into_inner().name, Bytes::new())?;
         let prefix = prefix(&name);
         let observer = Observer { recipes, prefix, told: None };
         let leaders = stream::unfold(Some(observer), |observer| async {

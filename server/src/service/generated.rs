@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::request::Parts;
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt as _;
-use kvd_member::budget::{Budgets, Share};
+use kvd_member::budget::Budgets;
 use kvd_member::node::Unavailable;
 use kvd_member::{Caller, Client};
 use kvd_telemetry::metrics::GrpcMethod;
@@ -21,7 +21,9 @@ use tower::ServiceExt as _;
 
 use super::limits::SMALL_MESSAGE_BYTES;
 use super::messages::prefix;
+use super::methods::has_many_requests;
 use super::request_message::Incoming;
+use super::retained::Claim;
 use super::status;
 
 /// Methods that change nothing, and whose answers grow with the state.
@@ -43,13 +45,18 @@ where
     let client = caller.client.clone();
     head.extensions.insert(caller);
     head.headers.remove("grpc-encoding");
-    let (body, _share) = if method.kind == "bidi_stream" {
-        (messages(incoming, client.clone()), Share::default())
-    } else {
-        let (message, mut share) = incoming.only().await?;
-        // A call can wait for a lock as long as its client likes.
-        share.wait_for(client.as_deref(), message.len() as u64);
-        (Body::from_stream(stream::iter(framed(message))), share)
+    let claim = head.extensions.get::<Arc<Claim>>().cloned();
+    let (body, _share) = match claim {
+        Some(claim) if has_many_requests(method) => (messages(incoming, claim), None),
+        // Its service counts what it keeps while it waits.
+        Some(_) => {
+            let (message, share) = incoming.only().await?;
+            (Body::from_stream(stream::iter(framed(share.attach(message)))), None)
+        }
+        None => {
+            let (message, share) = incoming.only().await?;
+            (Body::from_stream(stream::iter(framed(message))), Some(share))
+        }
     };
     let Ok(response) = services.clone().oneshot(Request::from_parts(head, body)).await;
     match LISTS.contains(&method.name) {
@@ -62,8 +69,8 @@ fn framed(message: Bytes) -> [Result<Bytes, Status>; 2] {
     [Ok(Bytes::copy_from_slice(&prefix(message.len() as u64))), Ok(message)]
 }
 
-/// The messages of a stream. A small one keeps its share until the service has taken it.
-fn messages<B>(incoming: Incoming<B>, client: Option<Arc<Client>>) -> Body
+/// The messages of a stream. Each keeps its share until the service has taken it.
+fn messages<B>(incoming: Incoming<B>, claim: Arc<Claim>) -> Body
 where
     B: HttpBody<Data = Bytes, Error = axum::Error> + Unpin + Send + 'static,
 {
@@ -71,13 +78,13 @@ where
         Ok::<_, Status>(incoming.next().await?.map(|next| (next, incoming)))
     });
     // tonic keeps a buffer for the largest message as long as it has this body, even after the client's last message.
-    let mut largest = Share::default();
-    let frames = messages.map_ok(move |(message, mut share)| {
-        share.wait_for(client.as_deref(), message.len() as u64);
-        if message.len() > SMALL_MESSAGE_BYTES && share.bytes() > largest.bytes() {
-            share = std::mem::replace(&mut largest, share);
+    let mut largest = (SMALL_MESSAGE_BYTES, None);
+    let frames = messages.map(move |next| {
+        let (message, share) = next?;
+        if message.len() > largest.0 {
+            largest = (message.len(), Some(claim.another(message.len())?));
         }
-        stream::iter(framed(share.attach(message)))
+        Ok::<_, Status>(stream::iter(framed(share.attach(message))))
     });
     Body::from_stream(frames.try_flatten())
 }
@@ -95,7 +102,7 @@ async fn covered(
     if let Some(message) = first.data_mut() {
         let share = budgets.answers.try_take(message.len() as u64);
         let mut share = share.ok_or_else(|| status::unavailable(Unavailable::TooManyRequests))?;
-        share.wait_for(client, message.len() as u64);
+        share.wait_for(client);
         *message = share.attach(std::mem::take(message));
     }
     let frames = stream::iter([Ok(first)]).chain(http_body_util::BodyStream::new(body));

@@ -24,7 +24,7 @@ use super::methods::{self, Right, Unknown};
 use super::observe::{Call, count_received, observe};
 use super::recipe::plain;
 use super::request_message::{Incoming, Intake};
-use super::retained::{Retained, Share};
+use super::retained::{Claim, Retained};
 use super::{caller, deadline, generated, kv_server, status};
 use crate::credentials::Credentials;
 use crate::listen::Services;
@@ -80,15 +80,15 @@ impl Calls {
         let client = request.extensions().get::<Arc<Client>>().cloned();
         let entered = self.enter(method, request.headers(), client, span.as_ref());
         let entered = entered.await.and_then(|caller| {
-            let share = self.share(method, &caller, &mut request)?;
-            Ok((caller, share))
+            let claim = self.claim(method, &caller, &mut request)?;
+            Ok((caller, claim))
         });
         let mut call =
-            Call { method, figures, begun, metrics: Arc::clone(&self.metrics), span, share: None };
+            Call { method, figures, begun, metrics: Arc::clone(&self.metrics), span, claim: None };
         let response = match entered {
             Err(refused) => refusal(refused),
-            Ok((caller, share)) => {
-                call.share = share;
+            Ok((caller, claim)) => {
+                call.claim = claim;
                 let until = caller.deadline;
                 let answer = self.serve(method, &call.figures, caller, request);
                 let answer = pin!(answer.map(|answer| answer.unwrap_or_else(refusal)));
@@ -138,20 +138,20 @@ impl Calls {
     }
 
     /// Counts the memory of a lasting call, and lets its service count more.
-    fn share(
+    fn claim(
         &self,
         method: &GrpcMethod,
         caller: &Caller,
         request: &mut Request,
-    ) -> Result<Option<Arc<Share>>, Status> {
+    ) -> Result<Option<Arc<Claim>>, Status> {
         if !methods::is_lasting(method) {
             return Ok(None);
         }
         let address = caller.client.as_ref().and_then(|client| client.address);
         let metadata = request.headers().iter().map(|(name, it)| name.as_str().len() + it.len());
-        let share = self.retained.share(address, LASTING_CALL_BYTES + metadata.sum::<usize>())?;
-        request.extensions_mut().insert(Arc::clone(&share));
-        Ok(Some(share))
+        let claim = self.retained.claim(address, LASTING_CALL_BYTES + metadata.sum::<usize>())?;
+        request.extensions_mut().insert(Arc::clone(&claim));
+        Ok(Some(claim))
     }
 
     /// Calls the service of a method.
@@ -177,6 +177,10 @@ impl Calls {
             return Box::pin(answer).await;
         }
         let (message, _share) = incoming.only().await?;
+        if let Some(claim) = head.extensions.get::<Arc<Claim>>() {
+            // A streamed range keeps slices of its request.
+            claim.keep(message.len())?;
+        }
         kv_server::answer(&self.kv, method.name, caller, &head.headers, message).await
     }
 }

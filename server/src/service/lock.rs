@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::caller;
 use super::recipe::{Goal, Recipes, plain, retain};
-use super::retained::Share;
+use super::retained::Claim;
 
 /// Serves Lock.
 pub(crate) struct LockService {
@@ -28,9 +28,9 @@ impl Lock for LockService {
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
-        let share = Share::of(&request)?;
+        let claim = Claim::of(&request)?;
         let pb::LockRequest { name, lease } = request.into_inner();
-        let (name, value) = retain(&share, name, Bytes::new())?;
+        let (name, value) = retain(&claim, name, Bytes::new())?;
         let held = recipes.wait_in_queue(Goal::Lock, name, lease, value).await?;
         Ok(Response::new(pb::LockResponse { header: held.header, key: held.key }))
     }

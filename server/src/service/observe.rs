@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::messages::Messages;
-use super::retained::Share;
+use super::retained::Claim;
 
 /// A call that has not ended yet.
 pub(super) struct Call {
@@ -32,7 +32,7 @@ pub(super) struct Call {
     /// The call's span; it ends with the call.
     pub(super) span: Option<Span>,
     /// The memory of a lasting call; it is free again when the call ends.
-    pub(super) share: Option<Arc<Share>>,
+    pub(super) claim: Option<Arc<Claim>>,
 }
 
 impl Call {

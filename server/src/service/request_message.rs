@@ -70,7 +70,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         let (is_packed, message, mut received) = self.receive().await?.ok_or_else(missing)?;
         // A stream that is answered before its end would be reset.
         while self.piece().await?.is_some() {}
-        received.wait_for(None, 0);
+        received.wait_for(None);
         self.admit(is_packed, message).await
     }
 
@@ -79,7 +79,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         let Some((is_packed, message, mut received)) = self.receive().await? else {
             return Ok(None);
         };
-        received.wait_for(None, 0);
+        received.wait_for(None);
         self.admit(is_packed, message).await.map(Some)
     }
 
@@ -101,7 +101,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
             let (budgets, bytes) = (&self.intake.budgets, length as u64);
             let admitted = budgets.receive(bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
             share = admitted.await.map_err(status::unavailable)?;
-            share.wait_for(self.client.as_deref(), bytes);
+            share.wait_for(self.client.as_deref());
         }
         let message = self.take(length).await?.ok_or_else(cut_short)?;
         Ok(Some((flag == 1, message, share)))

@@ -30,7 +30,7 @@ struct Counts {
 }
 
 /// The bytes of one call. They are free again when it is dropped.
-pub(super) struct Share {
+pub(super) struct Claim {
     retained: Arc<Retained>,
     address: Option<IpAddr>,
     /// Bytes of the call itself, without what its requests add.
@@ -51,22 +51,27 @@ impl Retained {
     }
 
     /// Counts a new call.
-    pub(super) fn share(
+    pub(super) fn claim(
         self: &Arc<Self>,
         address: Option<IpAddr>,
         base: usize,
-    ) -> Result<Arc<Share>, Status> {
-        let share = Share { retained: Arc::clone(self), address, base, bytes: AtomicUsize::new(0) };
-        share.keep(0)?;
-        Ok(Arc::new(share))
+    ) -> Result<Arc<Claim>, Status> {
+        let claim = Claim { retained: Arc::clone(self), address, base, bytes: AtomicUsize::new(0) };
+        claim.keep(0)?;
+        Ok(Arc::new(claim))
     }
 }
 
-impl Share {
-    /// The share of a request. `layers` stores it there for every lasting call.
+impl Claim {
+    /// The claim of a request. `layers` stores it there for every lasting call.
     pub(super) fn of<T>(request: &Request<T>) -> Result<Arc<Self>, Status> {
-        let share = request.extensions().get::<Arc<Self>>().cloned();
-        share.ok_or_else(|| Status::internal("kvd: a lasting call without a share of memory"))
+        let claim = request.extensions().get::<Arc<Self>>().cloned();
+        claim.ok_or_else(|| Status::internal("kvd: a lasting call without a claim"))
+    }
+
+    /// A further claim of the same address.
+    pub(super) fn another(&self, bytes: usize) -> Result<Arc<Self>, Status> {
+        self.retained.claim(self.address, bytes)
     }
 
     /// Sets how many bytes the call keeps for its requests. Fewer than before are never refused.
@@ -95,7 +100,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for Claim {
     fn drop(&mut self) {
         self.resize(0);
     }
@@ -137,15 +142,15 @@ mod tests {
     #[test]
     fn an_address_leaves_as_much_as_it_takes() {
         let retained = Retained::new(1000);
-        let share = |last: u8, base| retained.share(Some(IpAddr::from([10, 0, 0, last])), base);
-        let first = share(1, 100).unwrap();
+        let claim = |last: u8, base| retained.claim(Some(IpAddr::from([10, 0, 0, last])), base);
+        let first = claim(1, 100).unwrap();
         assert!(first.keep(401).is_err() && first.keep(400).is_ok());
-        assert!(share(1, 1).is_err() && share(2, 251).is_err());
-        let second = share(2, 250).unwrap();
-        assert!(first.keep(399).is_ok(), "it is above its share now, but gives memory back");
+        assert!(claim(1, 1).is_err() && claim(2, 251).is_err());
+        let second = claim(2, 250).unwrap();
+        assert!(first.keep(399).is_ok(), "it is above its limit now, but gives memory back");
         drop((first, second));
         assert!(retained.counts.lock().unwrap().by_address.is_empty());
-        assert!(share(1, 500).is_ok());
+        assert!(claim(1, 500).is_ok());
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tonic::{Code, Request, Status, Streaming};
 use super::caller::StreamCaller;
 use super::convert::watch as convert;
 use super::leader_loss::{self, leader_lost};
-use super::retained::Share;
+use super::retained::Claim;
 use super::status;
 use super::watch_server::Outgoing;
 use crate::service::limits::GRPC_OVERHEAD_BYTES;
@@ -43,14 +43,14 @@ impl WatchService {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<WatchResponses, Status> {
-        let (caller, share) = (StreamCaller::of(&request)?, Share::of(&request)?);
+        let (caller, claim) = (StreamCaller::of(&request)?, Claim::of(&request)?);
         let wants_leader = leader_loss::is_wanted(request.metadata());
         let (stream, messages) = self.node.watch(&caller.anonymous).map_err(status::status)?;
         let failed = Arc::new(OnceLock::new());
         let client = Client {
             node: Arc::clone(&self.node),
             caller,
-            share,
+            claim,
             stream,
             failed: Arc::clone(&failed),
             wants_leader,
@@ -68,7 +68,7 @@ impl WatchService {
 struct Client {
     node: Arc<Node>,
     caller: StreamCaller,
-    share: Arc<Share>,
+    claim: Arc<Claim>,
     stream: WatchStream,
     /// The reason why no more requests can be read.
     failed: Arc<OnceLock<Status>>,
@@ -125,7 +125,7 @@ impl Client {
             None => {}
         }
         // Gives back the memory of watches that were refused or have ended.
-        self.share.keep(self.stream.bytes())
+        self.claim.keep(self.stream.bytes())
     }
 
     /// Creates a watch, or refuses it on the stream: clients such as jetcd log in again only after such a response.
@@ -143,7 +143,7 @@ impl Client {
                 return Ok(());
             }
         };
-        match self.share.keep(self.stream.bytes() + create.interest.bytes()) {
+        match self.claim.keep(self.stream.bytes() + create.interest.bytes()) {
             Ok(()) => self.stream.create_for(&caller, create).await,
             Err(_no_room) => self.stream.refuse(TOO_MANY).await,
         }

@@ -97,7 +97,7 @@ impl Reader<'_> {
             Encoded::Whole(kvs)
         } else {
             let pieces = PIECES_HELD * (ANSWER_PIECE_BYTES as u64 + size.largest);
-            let pieces = pieces.min(2 * size.bytes);
+            let pieces = pieces.min(2 * size.bytes) + query.range.bytes();
             // An answer in key order takes no memory before its first piece is read.
             let sorted = if is_in_key_order(query) { Vec::new() } else { found };
             if !sorted.is_empty() {

@@ -203,6 +203,9 @@ impl Reader<'_> {
             (Count::Visited, _) | (_, KeyRange::Key(_)) => None,
             (Count::Range, range) => self.shared.read().index.live_count(range, at),
         };
+        if query.limit.is_none() && !query.count_only {
+            self.charge(Meter::expect, known.unwrap_or(0))?;
+        }
         let counts_all = known.is_none() && count == Count::Range;
         let (mut visited, mut wants_more) = (0_u64, !query.count_only);
         if wants_more || known.is_none() {

@@ -6,7 +6,7 @@ use super::State;
 use super::commands::Wanted;
 use crate::auth::Auth;
 use crate::codec::{decode_outcome, encode_outcome};
-use crate::command::{Actor, Proposal};
+use crate::command::{Actor, Command, Proposal};
 use crate::ids::{LogId, RequestId};
 use crate::limits::REQUEST_ANSWER_MEMORY_MAX;
 use crate::meter::Cost;
@@ -32,7 +32,10 @@ impl State {
         };
         // Every member remembers the answer, so each builds it, but only as far as it can still be small enough.
         let kept = Cost { work: wanted.work_max, answer: REQUEST_ANSWER_MEMORY_MAX, ..Cost::ANY };
-        let mut done = self.perform(at.index, proposal, Wanted { kept: Some(kept), ..wanted })?;
+        // A scan of history passes keys that count as no work, so the entry's limit would not end it.
+        let scans = matches!(&proposal.command, Command::Txn(txn) if txn.scans_history());
+        let kept = (proposal.work_max.is_none() || !scans).then_some(kept);
+        let mut done = self.perform(at.index, proposal, Wanted { kept, ..wanted })?;
         if matches!(done.outcome, Ok(_) | Err(Rejection::AnswerNotKept { .. })) {
             let answer =
                 done.kept.take().map(|response| Applied::new(at, self.revision, Ok(response)));

@@ -175,7 +175,7 @@ fn query(random: &mut StdRng) -> RangeQuery {
         limit: *[None, Some(1), Some(1 << 40)].choose(random).unwrap(),
         sort_target: *targets.choose(random).unwrap(),
         sort_order: *[SortOrder::None, SortOrder::Descend].choose(random).unwrap(),
-        revision: random.random_bool(0.2).then_some(Revision(2)),
+        revision: random.random_bool(0.2).then(|| Revision(random.random_range(1..=2))),
         keys_only: random.random(),
         count_only: random.random_bool(0.1),
         ..RangeQuery::latest(prefix("live"))

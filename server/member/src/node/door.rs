@@ -82,17 +82,18 @@ impl Node {
         }
         // Only a caller who may make the write stops the writes of others.
         let actor = caller.user.actor();
-        let Some(command) = command.filter(|_| !lacks_role(&view, actor)) else {
+        let is_permitted = command.is_some_and(|command| view.permits(actor, command).is_ok());
+        if is_permitted && lacks_role(&view, actor) {
             return Err(Rejection::NoSpace.into());
-        };
-        if view.permits(actor, command).is_ok() {
+        }
+        if is_permitted {
             let raise =
                 AlarmChange { raise: true, member: self.own.member_id, kind: AlarmKind::NoSpace };
             if !view.alarms().contains(&(raise.member, raise.kind)) {
                 Box::pin(self.write(&Caller::OWN, Command::Alarm(raise))).await?;
             }
         }
-        if caller.request_id.is_some() {
+        if caller.request_id.is_some() && command.is_some() {
             // The request may have been applied before. It is recognised by its id; a new one is refused because of the
             // alarm or the rights.
             return Ok(());
@@ -126,7 +127,7 @@ impl Node {
             write.end(&applied);
         }
         let (applied, mut share) = applied?;
-        share.wait_for(caller.client.as_deref(), share.bytes());
+        share.wait_for(caller.client.as_deref());
         // The write was applied. But if this member's state turned out to be wrong, or the member was removed while its
         // process was frozen, its answer may be wrong too: the client is told that the outcome is unknown.
         self.check_fence().map_err(|_fenced| Unavailable::Timeout)?;
@@ -206,7 +207,7 @@ impl Node {
         };
         permit(&view, caller, || query.needs())?;
         let (answer, mut share) = self.answer_query(&view, query).await?;
-        share.wait_for(caller.client.as_deref(), share.bytes());
+        share.wait_for(caller.client.as_deref());
         Ok((answer, view.revision(), share))
     }
 

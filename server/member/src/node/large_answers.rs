@@ -32,10 +32,17 @@ impl Node {
             drop(share);
             share = self.budgets.answers.take(keys.memory_bytes()).await?;
         }
-        share.wait_for(caller.client.as_deref(), keys.left_bytes());
+        // The time in which this member reads a piece does not count against the client.
+        share.wait_for(None);
+        let (share, client) = (Arc::new(share), caller.client.clone());
+        let counted = move |piece: Vec<u8>| {
+            let mut holder = share.another_holder().unwrap_or_default();
+            holder.wait_for(client.as_deref());
+            holding(piece.into(), (holder, Arc::clone(&share)))
+        };
         let limit = taking_time(keys.left_bytes());
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
-        tokio::spawn(send(StateReader::of(self), keys, pieces, Arc::new(share), limit));
+        tokio::spawn(send(StateReader::of(self), keys, pieces, counted, limit));
         Ok(receiver)
     }
 }
@@ -44,10 +51,10 @@ async fn send(
     reader: StateReader,
     keys: KvPieces,
     pieces: mpsc::Sender<Piece>,
-    share: Arc<Share>,
+    counted: impl Fn(Vec<u8>) -> Bytes,
     limit: Duration,
 ) {
-    let sent = tokio::time::timeout(limit, send_all(&reader, keys, &pieces, share)).await;
+    let sent = tokio::time::timeout(limit, send_all(&reader, keys, &pieces, counted)).await;
     let failed = match sent {
         Ok(Ok(())) => return,
         Ok(Err(failed)) => failed,
@@ -63,14 +70,14 @@ async fn send_all(
     reader: &StateReader,
     mut keys: KvPieces,
     pieces: &mpsc::Sender<Piece>,
-    share: Arc<Share>,
+    counted: impl Fn(Vec<u8>) -> Bytes,
 ) -> Result<(), Unavailable> {
     loop {
         let next = move || keys.next_piece(ANSWER_PIECE_BYTES).map(|piece| (keys, piece));
         let (rest, piece) = reader.read(next).await?;
         keys = rest;
         let Some(piece) = piece else { return Ok(()) };
-        if pieces.send(Ok(holding(piece.into(), Arc::clone(&share)))).await.is_err() {
+        if pieces.send(Ok(counted(piece))).await.is_err() {
             return Ok(());
         }
     }

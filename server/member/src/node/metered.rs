@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use kvd_core::limits::READ_KEYS_AHEAD;
+use kvd_core::limits::{ANSWER_BYTES_AHEAD, READ_KEYS_AHEAD};
 use kvd_core::meter::{Cost, Meter};
 use kvd_core::outcome::Rejection;
 use kvd_core::query::{Query, QueryResult};
@@ -17,7 +17,7 @@ use kvd_core::view::{Access, ReadError, View};
 
 use super::{Node, RequestError, Unavailable};
 use crate::budget::Share;
-use crate::limits::{BRIEF_ANSWER_BYTES, BRIEF_WORK};
+use crate::limits::{BRIEF_ANSWER_BYTES, BRIEF_WORK, SMALL_SHARE_BYTES};
 
 /// The limit of a read that takes about a millisecond.
 const BRIEF: Cost = Cost {
@@ -41,7 +41,10 @@ impl Node {
         let limit = query.limit().with_memory(bytes_max);
         let read = Arc::new(move |view: &View, access| query.read(view, access));
         // A small answer is built first, and gets its share afterwards. Few threads build such answers at a time.
-        let (mut share, mut room) = (Share::default(), BRIEF_ANSWER_BYTES.min(bytes_max));
+        // It would be built in vain if it then had to wait.
+        let is_short = budget.lacks(ANSWER_BYTES_AHEAD) || budget.lacks(BRIEF_ANSWER_BYTES);
+        let room = if is_short { SMALL_SHARE_BYTES } else { BRIEF_ANSWER_BYTES };
+        let (mut share, mut room) = (Share::default(), room.min(bytes_max));
         loop {
             let (answer, used) = self.measured(view, Cost { answer: room, ..limit }, &read).await?;
             match answer {

@@ -1,9 +1,12 @@
 //! Converts the answers of a call to JSON, in chunks. A large message is converted while it arrives, one field at a time,
 //! so it takes little memory whatever its size.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kvd_member::budget::Budgets;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use tonic::Status;
@@ -21,6 +24,7 @@ const FIELD_HEAD_BYTES: usize = 15;
 /// The answers of one call.
 pub(super) struct Answers {
     call: Call,
+    budgets: Arc<Budgets>,
     kind: MessageDescriptor,
     /// The texts before and after each message.
     around: (&'static str, &'static str),
@@ -40,10 +44,11 @@ struct Open {
 impl Answers {
     pub(super) fn new(
         call: Call,
+        budgets: Arc<Budgets>,
         kind: MessageDescriptor,
         around: (&'static str, &'static str),
     ) -> Self {
-        Self { call, kind, around, open: Vec::new(), value_left: 0 }
+        Self { call, budgets, kind, around, open: Vec::new(), value_left: 0 }
     }
 
     /// Whether the last chunk has ended a message.
@@ -64,8 +69,8 @@ impl Answers {
             out.extend_from_slice(before.as_bytes());
             self.begin(self.kind.clone(), length, &mut out);
         } else {
-            // A fast client would keep this thread from other requests.
-            tokio::task::yield_now().await;
+            // Hundreds of large answers would keep this thread from other requests.
+            self.budgets.long_step(|| ()).await;
         }
         while out.len() < WHOLE_BYTES && !self.open.is_empty() {
             self.step(&mut out).await?;

@@ -155,7 +155,8 @@ impl Gateway {
         let message = requests.into_first().await?;
         let mut call = Call::begin(self.grpc.clone(), target.path, &head, message).await?;
         let headers = std::mem::take(&mut call.headers);
-        let mut answers = Answers::new(call, target.method.output(), ("", ""));
+        let mut answers =
+            Answers::new(call, Arc::clone(&self.intake.budgets), target.method.output(), ("", ""));
         let Some(first) = answers.next().await? else {
             return Err(Status::internal("the call ended without an answer"));
         };
@@ -179,7 +180,12 @@ impl Gateway {
         };
         let mut call = Call::begin(self.grpc.clone(), target.path, &head, messages).await?;
         let headers = std::mem::take(&mut call.headers);
-        let mut answers = Answers::new(call, target.method.output(), ("{\"result\":", "}\n"));
+        let mut answers = Answers::new(
+            call,
+            Arc::clone(&self.intake.budgets),
+            target.method.output(),
+            ("{\"result\":", "}\n"),
+        );
         let body = chunks(answers.next().await?, answers, |status| Some(error_line(status)));
         Ok((JSON, headers, body).into_response())
     }

@@ -74,7 +74,7 @@ impl Requests {
             let (budgets, bytes) = (&self.intake.budgets, whole as u64);
             let admitted = budgets.receive(bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
             self.share = admitted.await.map_err(status::unavailable)?;
-            self.share.wait_for(self.client.as_deref(), bytes);
+            self.share.wait_for(self.client.as_deref());
             self.buffer.reserve(whole - self.buffer.len());
         }
         Ok(())
@@ -95,7 +95,7 @@ impl Requests {
         // The rest must not keep the memory of a large text.
         self.buffer = BytesMut::from(&self.buffer[..]);
         let mut share = std::mem::take(&mut self.share);
-        share.wait_for(None, 0);
+        share.wait_for(None);
         let message = match end <= SMALL_MESSAGE_BYTES {
             true => convert()?,
             false => self.intake.budgets.long_step(convert).await?,

@@ -62,7 +62,7 @@ async fn answer(
     while let Some(line) = next_line(&mut chunks, budgets, &mut share).await.transpose() {
         let failed = line.is_err();
         let line = line.unwrap_or_else(|status| error(&status));
-        share.wait_for(Some(client), share.bytes());
+        share.wait_for(Some(client));
         if answers.send(Message::Text(line.into())).await.is_err() {
             return;
         }

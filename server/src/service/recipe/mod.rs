@@ -29,7 +29,7 @@ use tonic::{Code, Request, Status};
 pub(crate) use self::queue::{Goal, QueuedKey};
 use super::kv::KvService;
 use super::lease::LeaseService;
-use super::retained::Share;
+use super::retained::Claim;
 use super::{caller, status};
 
 /// Pause before a request that the cluster could not answer is retried.
@@ -38,7 +38,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// The most copies of its name that a waiting call has: in keys, prefixes, ranges and its watch.
 const NAME_COPIES: usize = 8;
 
-/// The services that locks and elections use. Clones share them.
+/// The services that locks and elections use. Clones claim them.
 #[derive(Clone)]
 pub(crate) struct Recipes {
     node: Arc<Node>,
@@ -180,8 +180,8 @@ pub(super) fn plain(status: Status) -> Status {
 
 /// Counts the memory of a call that will wait, and returns copies of its name and value. The originals would keep their
 /// whole message in memory.
-pub(super) fn retain(share: &Share, name: Bytes, value: Bytes) -> Result<(Bytes, Bytes), Status> {
-    share.keep(NAME_COPIES * name.len() + value.len())?;
+pub(super) fn retain(claim: &Claim, name: Bytes, value: Bytes) -> Result<(Bytes, Bytes), Status> {
+    claim.keep(NAME_COPIES * name.len() + value.len())?;
     Ok((Bytes::copy_from_slice(&name), Bytes::copy_from_slice(&value)))
 }
 

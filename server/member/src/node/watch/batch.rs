@@ -44,7 +44,7 @@ impl Batch {
     /// The same batch for one stream. As long as the result lives, the batch's share waits for this client.
     pub(super) fn sent_to(self: Arc<Self>, client: Option<&Client>) -> Arc<Self> {
         let Some(mut share) = self.share.get().and_then(Share::another_holder) else { return self };
-        share.wait_for(client, self.bytes as u64);
+        share.wait_for(client);
         let (events, bytes) = (Arc::clone(&self.events), self.bytes);
         Arc::new(Self { events, bytes, share: share.into(), _shared: Some(self) })
     }
