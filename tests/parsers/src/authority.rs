@@ -28,7 +28,7 @@ const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 0x20;
 
-/// Bits of the mode, beside the two flags above. Without `FRAMES`, the input is an authority, and they say how it is sent.
+/// Bits of the mode, beside the two flags above. Without `FRAMES`, the input is an authority, and they encode it.
 const FRAMES: u8 = 1;
 const HUFFMAN: u8 = 2;
 const INDEXED: u8 = 4;

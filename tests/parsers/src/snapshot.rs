@@ -19,7 +19,7 @@ use kvd_offline::{FileError, SnapshotFile};
 use crate::input::{Input, WHOLE, chunks, seed};
 use crate::{bbolt, state};
 
-/// Modes: the input is a stream, its parts are pieces with their kind in the first byte, or they are a database's content.
+/// Modes: the input is a stream, its parts are pieces with their kind in the first byte, or they fill a database.
 const STREAM: u8 = 0;
 const PIECES: u8 = 1;
 const DATABASE: u8 = 2;
