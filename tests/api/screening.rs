@@ -98,6 +98,15 @@ fn a_refused_request_is_not_in_the_log() -> anyhow::Result<()> {
         ensure!(answer.contains(expected), "{call:?}: {answer}");
         ensure!(scene.status()?.raft_index == before, "{call:?} is in the log");
     }
+    let token = scene.by("alice", put_w(|_| {}))?.metadata.remove(0).1;
+    let lock = http::ask_with(
+        &scene.url,
+        "POST",
+        "/v3/lock/lock",
+        &[("Authorization", &token)],
+        r#"{"name":"bA=="}"#,
+    )?;
+    ensure!(lock.body.contains(DENIED), "{lock:?}");
     ensure!(scene.ask(&put_w(|_| {}))?.contains("user name is empty"));
     ensure!(scene.status()?.raft_index == before && scene.root.get("large")?.is_some());
     Ok(())

@@ -9,9 +9,11 @@ use h2::RecvStream;
 use kvd_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use kvd_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_client::proto::etcdserverpb::request_op::Request as Op;
+use kvd_client::proto::etcdserverpb::watch_client::WatchClient;
 use kvd_client::proto::etcdserverpb::watch_request::RequestUnion;
 use kvd_client::proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, RangeRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest,
+    RangeRequest, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait;
@@ -22,6 +24,7 @@ use kvd_tests::process::peak_resident_bytes;
 use kvd_tests::raw::{Call, Connection, finish, prefix, put, txn};
 use tokio::time::timeout;
 use tonic::Status;
+use tonic::transport::Channel;
 
 fn ask(caller: &Caller, url: &str, call: &Call) -> anyhow::Result<Result<usize, Status>> {
     caller.run(|_| async { Connection::open(url).await?.call(call).await })
@@ -139,6 +142,67 @@ fn a_client_that_takes_no_answers_keeps_others_waiting_only_for_a_while() -> any
     wait::until("the large answer is sent", || Ok(ask(&caller, url, &large)?.is_ok()))?;
     cluster.members()[0].wait_log("closed the connection of a client that stalls")?;
     drop(stalled);
+    Ok(())
+}
+
+#[test]
+fn a_watcher_gets_a_large_revision_whole_or_is_told_that_it_cannot() -> anyhow::Result<()> {
+    const KEYS: usize = 9_000;
+    let cluster = Cluster::start_in_memory(
+        &Program::kvd()?,
+        1,
+        &["--max-response-bytes=2000000".to_owned()],
+    )?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    let start_revision = fill(&caller, "key", KEYS, 300)? + 1;
+    let watch = |prev_kv| {
+        let RangeRequest { key, range_end, .. } = prefix("key");
+        let watch =
+            WatchCreateRequest { key, range_end, start_revision, prev_kv, ..Default::default() };
+        WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) }
+    };
+    let responses = caller.run(|client| async move {
+        let channel = Channel::from_shared(url.clone())?.connect().await?;
+        let requests = tokio_stream::iter([watch(true), watch(false)]);
+        let mut stream = WatchClient::new(channel).watch(requests).await?.into_inner();
+        let mut responses = Vec::new();
+        while responses.len() < 4 {
+            responses.push(
+                timeout(wait::TIMEOUT, stream.message()).await??.context("the stream goes on")?,
+            );
+            if responses.len() == 2 {
+                let RangeRequest { key, range_end, .. } = prefix("key");
+                client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await?;
+            }
+        }
+        anyhow::Ok(responses.split_off(2))
+    })?;
+    let of =
+        |id| responses.iter().find(|it| it.watch_id == id).context("each watch has a response");
+    ensure!(of(0)?.canceled && of(0)?.cancel_reason.contains("--max-response-bytes"));
+    ensure!(of(1)?.events.len() == KEYS && !of(1)?.canceled);
+    Ok(())
+}
+
+#[test]
+fn the_keys_of_a_lease_are_a_response_like_any_other() -> anyhow::Result<()> {
+    let cluster = Cluster::start_in_memory(
+        &Program::kvd()?,
+        1,
+        &["--max-response-bytes=2000000".to_owned()],
+    )?;
+    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+    ask(&caller, url, &Call::new("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 9_999, id: 7 }))??;
+    let attach = |byte, lease| {
+        let request = PutRequest { lease, ..put(vec![byte; 600_000], 0) };
+        anyhow::Ok(ask(&caller, url, &Call::new("KV/Put", &request))??)
+    };
+    let keys = Call::new("Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id: 7, keys: true });
+    attach(b'a', 7)?;
+    attach(b'b', 7)?;
+    ensure_refused(ask(&caller, url, &keys)?, "--max-response-bytes")?;
+    attach(b'b', 0)?;
+    ensure!(ask(&caller, url, &keys)?? > 600_000);
     Ok(())
 }
 

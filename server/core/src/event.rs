@@ -43,3 +43,21 @@ pub struct Event {
     /// The change that this one replaced, if the key was live before.
     pub prev: Option<ChangeId>,
 }
+
+/// How much one entry has changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Changed {
+    /// Keys that were put.
+    pub puts: u64,
+    /// Bytes of their keys and values.
+    pub put_bytes: u64,
+    /// Keys that were deleted.
+    pub deletes: u64,
+}
+
+impl Changed {
+    /// Keys that were put or deleted.
+    pub fn keys(self) -> u64 {
+        self.puts + self.deletes
+    }
+}

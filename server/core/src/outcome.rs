@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use crate::auth::AuthError;
 use crate::command::AlarmKind;
-use crate::event::{Event, KeyValue};
+use crate::event::{Changed, Event, KeyValue};
 use crate::ids::{LeaseId, LogId, MemberId, Revision};
 use crate::lease::table::LeaseChange;
 use crate::limits::{ANSWER_KEY_BYTES, ANSWER_OP_BYTES};
@@ -27,8 +27,11 @@ pub struct Applied {
     pub repeated: bool,
     /// The answer. A rejection is the same on every member, except [`Rejection::AnswerNotKept`].
     pub outcome: Result<Response, Rejection>,
-    /// The changes it made, in order; all belong to `revision`.
+    /// The changes it made, in order; all belong to `revision`. Empty if they are too many: see
+    /// [`EVENTS_MAX`](crate::limits::EVENTS_MAX).
     pub events: Vec<Event>,
+    /// How much it has changed, however many events are listed.
+    pub changed: Changed,
     /// Changes of leases, in order. Members follow their deadlines by them.
     pub leases: Vec<LeaseChange>,
     /// The membership or the members table changed.
@@ -58,6 +61,7 @@ impl Applied {
             repeated: false,
             outcome,
             events: Vec::new(),
+            changed: Changed::default(),
             leases: Vec::new(),
             members_changed: false,
             hold: Hold::default(),

@@ -119,6 +119,7 @@ impl State {
             repeated: false,
             outcome: done.outcome,
             events: done.events,
+            changed: done.changed,
             leases: done.leases,
             members_changed: false,
             hold: Hold::default(),

@@ -14,7 +14,8 @@ use crate::auth::Auth;
 use crate::command::{AlarmKind, ClusterVersion, Membership, RangeQuery, Txn};
 use crate::event::{Event, EventKind, KeyValue};
 use crate::ids::{ChangeId, LeaseId, LogId, MemberId, Revision};
-use crate::lease::table::{LeaseInfo, LeaseTerms};
+use crate::lease::table::{Lease, LeaseInfo, LeaseTerms};
+use crate::limits::ANSWER_OP_BYTES;
 use crate::meter::Meter;
 use crate::mvcc::encoded::Encoded;
 use crate::mvcc::range::Count;
@@ -305,6 +306,13 @@ impl View {
     /// A lease with its keys, as it is now.
     pub fn lease(&self, id: LeaseId) -> Option<LeaseInfo> {
         self.parts.shared.read().leases.info(id)
+    }
+
+    /// Bytes of memory that an answer with the keys of a lease would take now.
+    pub fn lease_answer_bytes(&self, id: LeaseId) -> u64 {
+        let keys = self.parts.shared.read();
+        let of = |lease: &Lease| 2 * lease.key_bytes + ANSWER_OP_BYTES * lease.keys.len() as u64;
+        keys.leases.get(id).map_or(0, of)
     }
 
     /// The terms of a lease, if it exists now.

@@ -82,7 +82,7 @@ impl Budgets {
 
     #[cfg(test)]
     pub(crate) fn for_tests() -> Arc<Self> {
-        Arc::new(Self::new(1 << 20, Duration::ZERO))
+        Arc::new(Self::new(128 << 20, Duration::ZERO))
     }
 
     /// Takes the share for receiving a message. `buffered` is what its connection holds of it while it waits.

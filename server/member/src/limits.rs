@@ -231,7 +231,7 @@ pub(crate) const PROPOSAL_BYTE_WORK: u64 = 4;
 /// Bytes of memory up to which an answer is built before it has its share of the budget.
 pub(crate) const BRIEF_ANSWER_BYTES: u64 = 4 << 20;
 
-/// Lists of leases, or of a lease's keys, that are built at a time. Further ones wait.
+/// Lists of all leases that are built at a time. Further ones wait.
 pub(crate) const LEASE_LISTS_MAX: usize = 2;
 
 /// Writes that all users without a role together may make at once on one member. Further ones get

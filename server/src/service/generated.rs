@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::request::Parts;
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt as _;
-use kvd_member::budget::Budgets;
+use kvd_member::budget::{Budgets, Share};
 use kvd_member::node::Unavailable;
 use kvd_member::{Caller, Client};
 use kvd_telemetry::metrics::GrpcMethod;
@@ -89,18 +89,22 @@ where
     Body::from_stream(frames.try_flatten())
 }
 
-/// Counts an answer that is built already against the budget, or refuses the call.
+/// Counts an answer that is built already against the budget, unless its service has taken a share for it; or
+/// refuses the call.
 async fn covered(
     response: Response,
     budgets: &Budgets,
     client: Option<&Client>,
 ) -> Result<Response, Status> {
-    let (head, mut body) = response.into_parts();
+    let (mut head, mut body) = response.into_parts();
+    let taken = head.extensions.remove::<Arc<Share>>().and_then(Arc::into_inner);
     let Some(Ok(mut first)) = body.frame().await else {
         return Ok(Response::from_parts(head, body));
     };
     if let Some(message) = first.data_mut() {
-        let share = budgets.answers.try_take(message.len() as u64);
+        let bytes = message.len() as u64;
+        let share =
+            taken.filter(|it| it.bytes() >= bytes).or_else(|| budgets.answers.try_take(bytes));
         let mut share = share.ok_or_else(|| status::unavailable(Unavailable::TooManyRequests))?;
         share.wait_for(client);
         *message = share.attach(std::mem::take(message));

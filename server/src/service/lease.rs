@@ -133,7 +133,7 @@ impl Lease for LeaseService {
         let caller = caller::of(&request)?;
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let found = self.node.lease_time_to_live(&caller, LeaseId(id), keys).await;
-        let found = found.map_err(status::status)?;
+        let (found, share) = found.map_err(status::status)?;
         let header = header(self.node.header(), self.node.revision());
         let response = match found {
             Some(found) => pb::LeaseTimeToLiveResponse {
@@ -146,7 +146,9 @@ impl Lease for LeaseService {
             // As in etcd, an unknown lease is not an error.
             None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() },
         };
-        Ok(Response::new(response))
+        let mut response = Response::new(response);
+        response.extensions_mut().insert(Arc::new(share));
+        Ok(response)
     }
 
     async fn lease_leases(

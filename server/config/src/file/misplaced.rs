@@ -13,7 +13,7 @@ use crate::flags::{self, Flag, Kind};
 /// The flags that protect: for clients, for members, and further endings by which a key means them. etcd had `ca-file`
 /// until 3.3.
 const PROTECTING: &[(&str, &str, &[&str])] = &[
-    ("trusted-ca-file", "peer-trusted-ca-file", &["ca-file", "trusted-ca"]),
+    ("trusted-ca-file", "peer-trusted-ca-file", &["ca-file", "trusted-ca", "cacert"]),
     ("client-cert-auth", "peer-client-cert-auth", &["cert-auth"]),
     ("client-crl-file", "peer-crl-file", &["crl-file", "crl"]),
     ("client-cert-allowed-cn", "peer-cert-allowed-cn", &["allowed-cn"]),
@@ -23,7 +23,7 @@ const PROTECTING: &[(&str, &str, &[&str])] = &[
     both("client-networks"),
     both("host-whitelist"),
     both("cors"),
-    both("audit-log"),
+    ("audit-log", "audit-log", &["audit-log-path", "audit-log-file"]),
     both("backup-key-file"),
 ];
 
@@ -63,7 +63,10 @@ fn check_below(
     given: &Given,
 ) -> Result<(), ConfigError> {
     for item in values.as_array().into_iter().flatten() {
-        check_below(item, path, read, given)?;
+        // Other programs take a list of flags.
+        let flag = item.as_str().filter(|text| text.starts_with("--"));
+        let flag = flag.map(|flag| Value::from_iter([(flag, "true")]));
+        check_below(flag.as_ref().unwrap_or(item), path, read, given)?;
     }
     for (name, value) in values.as_object().into_iter().flatten() {
         // Without a blank after the colon, YAML takes the value for a part of the key.
@@ -83,15 +86,16 @@ fn check_below(
 
 /// Whether the value at `path` asks for a protection that the member would not have.
 fn is_lost(flag: &Flag, path: &[&str], value: &Value, read: &Value, given: &Given) -> bool {
-    // The last of two equal keys wins, as in etcd.
-    let is_at = |key: &&str| key.split('.').eq(path.iter().copied());
-    if value.is_null()
-        || keys(flag).into_iter().filter(is_at).any(|key| value_at(read, key).is_some())
-    {
+    let text = text_of(flag.kind, value).or_else(|| text_of(Kind::Text, value));
+    if value.is_null() || text.as_ref().is_some_and(|text| is_off(flag, text)) {
         return false;
     }
-    let text = text_of(flag.kind, value).or_else(|| text_of(Kind::Text, value));
-    text.is_none_or(|text| !is_off(flag, &text) && text != in_force(flag, given))
+    // The last of two equal keys wins, as in etcd, unless it turns the protection off.
+    let is_at = |key: &&str| key.split('.').eq(path.iter().copied());
+    if keys(flag).into_iter().filter(is_at).any(|key| value_at(read, key).is_some()) {
+        return text.is_some() && is_off(flag, in_force(flag, given));
+    }
+    text.is_none_or(|text| text != in_force(flag, given))
 }
 
 /// The value that a flag has in effect. Naming the authorities is enough to demand certificates.
@@ -108,7 +112,8 @@ fn is_off(flag: &Flag, value: &str) -> bool {
 
 /// The protecting flag that the key at `path` stands for, however it is spelt.
 fn meant(path: &[&str]) -> Option<&'static Flag> {
-    let key = letters(path.last()?);
+    // The keys of a discovery service name its CA, not the clients'.
+    let key = letters(path.last().filter(|_| !path.iter().any(|it| it.starts_with("discovery")))?);
     // `tls-max-version` is no misspelt `tls-min-version`.
     let is_flag = flags::all().any(|flag| letters(flag.name) == key);
     let is_like = |name: &&str| {

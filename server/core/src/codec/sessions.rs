@@ -118,6 +118,7 @@ mod tests {
             outcome,
             events: Vec::new(),
             leases: Vec::new(),
+            changed: Default::default(),
             members_changed: false,
             hold: Default::default(),
         })

@@ -74,6 +74,8 @@ pub(crate) struct Leases {
 pub(crate) struct Lease {
     pub(crate) terms: LeaseTerms,
     pub(crate) keys: BTreeSet<Arc<[u8]>>,
+    /// Their lengths together.
+    pub(crate) key_bytes: u64,
 }
 
 impl Leases {
@@ -94,7 +96,7 @@ impl Leases {
     }
 
     pub(crate) fn grant(&mut self, id: LeaseId, terms: LeaseTerms) {
-        self.leases.insert(id, Lease { terms, keys: BTreeSet::new() });
+        self.leases.insert(id, Lease { terms, keys: BTreeSet::new(), key_bytes: 0 });
     }
 
     pub(crate) fn get_mut(&mut self, id: LeaseId) -> Option<&mut Lease> {
@@ -115,21 +117,24 @@ impl Leases {
     /// Attaches a key; returns whether the lease exists.
     pub(crate) fn attach(&mut self, id: LeaseId, key: Arc<[u8]>) -> bool {
         self.leases.get_mut(&id).is_some_and(|lease| {
-            lease.keys.insert(key);
+            let bytes = key.len() as u64;
+            lease.key_bytes += if lease.keys.insert(key) { bytes } else { 0 };
             true
         })
     }
 
     /// Detaches a key; does nothing if it wasn't attached.
     pub(crate) fn detach(&mut self, id: LeaseId, key: &[u8]) {
-        if let Some(lease) = self.leases.get_mut(&id) {
-            lease.keys.remove(key);
+        if let Some(lease) = self.leases.get_mut(&id)
+            && lease.keys.remove(key)
+        {
+            lease.key_bytes -= key.len() as u64;
         }
     }
 
     pub(crate) fn info(&self, id: LeaseId) -> Option<LeaseInfo> {
         let lease = self.get(id)?;
-        let keys = lease.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+        let keys = lease.keys.iter().map(|key| Bytes::from_owner(Arc::clone(key))).collect();
         Some(LeaseInfo { id, terms: lease.terms, keys })
     }
 }

@@ -173,7 +173,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn without_value(&self, found: &LiveKey) -> Result<KeyValue, ReadError> {
         let Latest { create, version, lease, .. } = self.numbers(found)?;
         Ok(KeyValue {
-            key: Bytes::copy_from_slice(&found.key),
+            key: Bytes::from_owner(Arc::clone(&found.key)),
             create_revision: create,
             mod_revision: found.version.main(),
             version,

@@ -8,9 +8,9 @@ use super::index::{Latest, LiveKey, Version};
 use super::read::Reader;
 use super::record::Record;
 use crate::command::Put;
-use crate::event::{Event, EventKind, KeyValue};
+use crate::event::{Changed, Event, EventKind, KeyValue};
 use crate::ids::{ChangeId, LeaseId, Revision};
-use crate::limits::INDEX_PAGE_KEYS;
+use crate::limits::{EVENT_BYTES_MAX, EVENTS_MAX, INDEX_PAGE_KEYS};
 use crate::mutants::{Mutant, active};
 use crate::outcome::{Fatal, Rejection};
 use crate::range::KeyRange;
@@ -23,14 +23,17 @@ pub(crate) struct Writing<'a> {
     pub(crate) compacted: Option<Revision>,
     /// Chain over all records so far.
     pub(crate) history_hash: u64,
-    /// The changes so far, in order.
+    /// The changes so far, in order; none once they are too many.
     pub(crate) events: Vec<Event>,
+    /// Bytes of their records, and of those that they replace.
+    pub(crate) event_bytes: u64,
+    pub(crate) changed: Changed,
 }
 
 impl<'a> Writing<'a> {
     /// The revision for reads and for headers of answers: the one before the entry, plus one after the first change.
     pub(crate) fn revision(&self) -> Revision {
-        if self.events.is_empty() { self.begin } else { self.begin.next() }
+        if self.changed.keys() == 0 { self.begin } else { self.begin.next() }
     }
 
     /// A reader that sees the changes so far.
@@ -58,9 +61,13 @@ impl<'a> Writing<'a> {
         };
         let record = Record::put(change, &kv);
         self.append_put(&record, &kv, latest.lease);
-        let kv = record.key_value().map_err(|error| Fatal::Invariant(error.to_string()))?;
-        let prev = self.before(change, found.as_ref());
-        self.events.push(Event { kind: EventKind::Put, kv, change, prev });
+        self.changed.puts += 1;
+        self.changed.put_bytes += (kv.key.len() + kv.value.len()) as u64;
+        if self.is_listed(&record, found.as_ref()) {
+            let kv = record.key_value().map_err(|error| Fatal::Invariant(error.to_string()))?;
+            let prev = self.before(change, found.as_ref());
+            self.events.push(Event { kind: EventKind::Put, kv, change, prev });
+        }
         Ok(())
     }
 
@@ -128,11 +135,25 @@ impl<'a> Writing<'a> {
             keys.index.push(&found.key, version, Latest::default());
             keys.leases.detach(lease, &found.key);
         }
+        self.changed.deletes += 1;
+        if !self.is_listed(&record, Some(found)) {
+            return;
+        }
         let prev = self.before(change, Some(found));
         // A slice of the record's bytes, so the event doesn't keep the index's shared key.
         let key = record.bytes.slice(record.bytes.len() - found.key.len()..);
         let kv = KeyValue { key, mod_revision: change.main, ..KeyValue::default() };
         self.events.push(Event { kind: EventKind::Delete, kv, change, prev });
+    }
+
+    /// Counts a change's bytes, and returns whether the entry's events are still listed.
+    fn is_listed(&mut self, record: &Record, replaced: Option<&LiveKey>) -> bool {
+        self.event_bytes += record.bytes.len() as u64 + replaced.map_or(0, |it| it.version.bytes());
+        let is_listed = self.changed.keys() <= EVENTS_MAX && self.event_bytes <= EVENT_BYTES_MAX;
+        if !is_listed {
+            self.events = Vec::new();
+        }
+        is_listed
     }
 
     /// The change that watchers get as the previous one; `found` is the key before this change.
@@ -146,7 +167,7 @@ impl<'a> Writing<'a> {
     }
 
     fn next_change(&self) -> ChangeId {
-        let sub = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
+        let sub = u32::try_from(self.changed.keys()).unwrap_or(u32::MAX);
         ChangeId { main: self.begin.next(), sub }
     }
 }

@@ -24,6 +24,7 @@ fn answer(at: u64, large: bool) -> Bytes {
         outcome: Ok(if large { many } else { Response::LeaseRevoke }),
         events: Vec::new(),
         leases: Vec::new(),
+        changed: Default::default(),
         members_changed: false,
         hold: Default::default(),
     })

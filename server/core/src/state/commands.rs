@@ -3,7 +3,7 @@
 use super::State;
 use crate::admission::{check_alarms, check_rights};
 use crate::command::{Command, Compact, Proposal};
-use crate::event::Event;
+use crate::event::{Changed, Event};
 use crate::ids::Index;
 use crate::lease::table::LeaseChange;
 use crate::meter::Cost;
@@ -28,18 +28,20 @@ pub(super) struct Done {
     /// The answer within [`Wanted::kept`], if it fits.
     pub(super) kept: Option<Response>,
     pub(super) events: Vec<Event>,
+    pub(super) changed: Changed,
     pub(super) leases: Vec<LeaseChange>,
 }
 
 impl Done {
     pub(super) fn nothing(response: Response) -> Self {
-        Self { outcome: Ok(response), kept: None, events: Vec::new(), leases: Vec::new() }
+        let (events, changed, leases) = Default::default();
+        Self { outcome: Ok(response), kept: None, events, changed, leases }
     }
 }
 
 impl From<Rejection> for Done {
     fn from(rejection: Rejection) -> Self {
-        Self { outcome: Err(rejection), kept: None, events: Vec::new(), leases: Vec::new() }
+        Self { outcome: Err(rejection), ..Self::nothing(Response::None) }
     }
 }
 

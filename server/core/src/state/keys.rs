@@ -3,7 +3,7 @@
 use super::State;
 use super::commands::{Done, Wanted};
 use crate::command::{DeleteRange, Put, Txn};
-use crate::event::Event;
+use crate::event::{Changed, Event};
 use crate::ids::Revision;
 use crate::meter::{Cost, Meter, unless_stopped};
 use crate::mutants::{Mutant, active};
@@ -115,13 +115,15 @@ impl State {
             compacted: self.compacted,
             history_hash: self.history_hash,
             events: Vec::new(),
+            event_bytes: 0,
+            changed: Changed::default(),
         }
     }
 
     /// Completes a command that may have written: the revision grew by one if a key changed, otherwise not at all.
     pub(super) fn written(&mut self, written: Written, response: Response) -> Done {
         (self.history_hash, self.revision) = (written.history_hash, written.revision);
-        Done { events: written.events, ..Done::nothing(response) }
+        Done { events: written.events, changed: written.changed, ..Done::nothing(response) }
     }
 }
 
@@ -138,12 +140,18 @@ fn single(mut answers: Vec<OpAnswer>, _revision: Revision) -> Response {
 pub(super) struct Written {
     history_hash: u64,
     events: Vec<Event>,
+    changed: Changed,
     revision: Revision,
 }
 
 impl Written {
     pub(super) fn by(writing: Writing<'_>) -> Self {
         let revision = writing.revision();
-        Self { history_hash: writing.history_hash, events: writing.events, revision }
+        Self {
+            history_hash: writing.history_hash,
+            events: writing.events,
+            changed: writing.changed,
+            revision,
+        }
     }
 }

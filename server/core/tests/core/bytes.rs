@@ -148,6 +148,7 @@ fn applied(outcome: Result<Response, Rejection>) -> Applied {
         outcome,
         events: Vec::new(),
         leases: Vec::new(),
+        changed: Default::default(),
         members_changed: false,
         hold: Default::default(),
     }
@@ -283,7 +284,8 @@ proptest! {
             let told = Applied {
                 events: Vec::new(),
                 leases: Vec::new(),
-                members_changed: false,
+                changed: Default::default(),
+members_changed: false,
                 ..applied
             };
             prop_assert_eq!(back, told);

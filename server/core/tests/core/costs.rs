@@ -264,6 +264,17 @@ fn an_entry_without_a_limit_reads_only_what_its_result_depends_on() {
     assert!(applied.outcome.is_ok() && peak_bytes < 64 << 10, "{peak_bytes} bytes");
 }
 
+/// A delete keeps a record for each key. A list of events would double that.
+#[test]
+fn a_large_delete_takes_memory_only_for_its_records() {
+    let mut store = Store::of(SIZES[1]);
+    let delete = Command::DeleteRange(DeleteRange { range: prefix("live"), prev_kv: true });
+    let Measured { applied, peak_bytes, .. } = store.apply(&Proposal::internal(delete), None);
+    assert_eq!((applied.changed.deletes, applied.events.len()), (SIZES[1] as u64, 0));
+    assert!(peak_bytes < 200 * applied.changed.deletes, "{peak_bytes} bytes");
+    store.state.check().unwrap();
+}
+
 /// Members stop building an answer early. They must still remember exactly those that earlier releases did, or their
 /// states would differ. Keys and operations that are as short as possible come nearest to the limit on memory.
 #[test]

@@ -267,7 +267,7 @@ impl Worker<Work> for ApplyWorker {
                 let goes_on = progress == CompactProgress::More;
                 if self.pins.released(goes_on) && !goes_on {
                     // Publishes how much is alive now: there may be no write for a while, perhaps for want of room.
-                    self.publish(Vec::new());
+                    self.publish(Some(Vec::new()));
                 }
                 goes_on
             }
@@ -339,7 +339,7 @@ impl ApplyWorker {
         let (mut answers, mut leases) = (Vec::new(), Vec::new());
         while !entries.is_empty() {
             let (slice_begun, left) = (std::time::Instant::now(), entries.len());
-            let mut revisions = Vec::new();
+            let mut revisions = Some(Vec::new());
             while left - entries.len() < APPLY_SLICE_ENTRIES
                 && entries.front().is_some_and(|(entry, _)| may(&self.state, entry))
                 && let Some((entry, reply)) = entries.pop_front()
@@ -352,8 +352,10 @@ impl ApplyWorker {
                 self.meters.applied(entry.proposal.as_ref(), &applied, begun.elapsed());
                 self.samples.note(&self.state);
                 let events = std::mem::take(&mut applied.events);
-                if !events.is_empty() {
-                    revisions.push(events);
+                match &mut revisions {
+                    Some(revisions) if !events.is_empty() => revisions.push(events),
+                    _ if applied.changed.keys() > 0 => revisions = None,
+                    _ => {}
                 }
                 // An entry whose answer is awaited here was proposed here.
                 leases.extend(applied.leases.drain(..).map(|change| (change, reply.is_some())));
@@ -373,8 +375,8 @@ impl ApplyWorker {
         Ok(())
     }
 
-    /// Makes a slice visible, then tells the watchers.
-    fn publish(&mut self, revisions: Vec<Vec<Event>>) {
+    /// Makes a slice visible, then tells the watchers. Without the events of all its revisions, they read it from history.
+    fn publish(&mut self, revisions: Option<Vec<Vec<Event>>>) {
         let before = self.state.view();
         let view = self.state.publish();
         let revision = view.revision();
@@ -388,12 +390,14 @@ impl ApplyWorker {
         } else {
             self.published.publish(view);
         }
-        if !revisions.is_empty() {
-            let changes = self.feed.is_watched().then(|| Changes::new(revisions, before));
-            self.feed.push(revision, changes);
-        } else if rights_changed {
-            // Nothing to deliver, but a watch may have to end.
-            self.feed.push(revision, None);
+        match revisions {
+            Some(revisions) if !revisions.is_empty() => {
+                let changes = self.feed.is_watched().then(|| Changes::new(revisions, before));
+                self.feed.push(revision, changes);
+            }
+            Some(_) if !rights_changed => {}
+            // If only rights have changed, there is nothing to deliver, but a watch may have to end.
+            _ => self.feed.push(revision, None),
         }
     }
 

@@ -97,7 +97,7 @@ impl Starting {
             readers,
             self.world.fatal.clone(),
             self.world.meters.watches.clone(),
-            self.budgets.events.clone(),
+            &self.budgets,
         )
     }
 

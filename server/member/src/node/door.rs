@@ -226,21 +226,20 @@ impl Node {
         Ok(granted)
     }
 
-    /// Looks a lease up; `None` if there is no such lease.
+    /// Looks a lease up; `None` if there is no such lease. Keep the share until the answer is sent.
     pub async fn lease_time_to_live(
         &self,
         caller: &Caller,
         id: LeaseId,
         keys: bool,
-    ) -> Result<Option<LeaseFound>, RequestError> {
+    ) -> Result<(Option<LeaseFound>, Share), RequestError> {
         self.check(caller)?;
-        let _turn = if keys {
-            self.permit_keys_of(caller, [id], Need::Read)?;
-            Some(self.lease_lists.acquire().await)
-        } else {
-            self.permit(caller, Need::User)?;
-            None
-        };
+        self.permit_keys_of(caller, keys.then_some(id), Need::Read)?;
+        let bytes = if keys { self.view().lease_answer_bytes(id) } else { 0 };
+        if bytes > self.budgets.answer_bytes_max {
+            return Err(Rejection::AnswerTooLarge.into());
+        }
+        let mut share = self.budgets.answers.take(bytes).await?;
         let found = self.leases.time_to_live(id, keys).await?;
         self.check_fence()?;
         // The leader answers, which may know other keys than this member.
@@ -248,7 +247,8 @@ impl Node {
             let shown = found.iter().flat_map(|lease| lease.keys.iter().cloned());
             shown.map(|key| Need::Read(KeyRange::Key(key))).collect()
         })?;
-        Ok(found)
+        share.wait_for(caller.client.as_deref());
+        Ok((found, share))
     }
 
     /// The leases that this member knows, those with the least time left first.

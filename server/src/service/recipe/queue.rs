@@ -62,7 +62,7 @@ impl Recipes {
         value: Bytes,
         mut gone: oneshot::Receiver<()>,
     ) -> Result<QueuedKey, Status> {
-        let session = self.in_time_for(&mut gone, || self.session(lease)).await?;
+        let session = self.in_time_for(&mut gone, || self.session(&name, lease)).await?;
         // If a leader dies before it answers, the retry finds the key of the first attempt. The key could also be that
         // of an earlier call, so it is never deleted here and expires with its lease.
         let take = || self.take(goal, &name, session.lease, value.clone());

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use kvd_core::auth::Need;
 use kvd_core::ids::LeaseId;
+use kvd_core::range::KeyRange;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::lease_server::Lease as _;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
-use super::Recipes;
+use super::{Recipes, first_created, key, prefix};
+use crate::service::status;
 
 /// Time to live in seconds of a lease that is granted for a call.
 const TTL_SECONDS: i64 = 60;
@@ -32,10 +36,17 @@ impl Drop for Session {
 }
 
 impl Recipes {
-    /// The caller's lease, or a new one if the caller names none.
-    pub(super) async fn session(&self, lease: i64) -> Result<Session, Status> {
+    /// The caller's lease, or a new one for the queue under this name if the caller names none.
+    pub(super) async fn session(&self, name: &Bytes, lease: i64) -> Result<Session, Status> {
         if lease != 0 {
             return Ok(Session { lease, kept_alive: None });
+        }
+        if self.node.auth().enabled {
+            // A caller who may not join the queue must leave no lease behind. After the read, this member knows all
+            // rights that were granted before the call.
+            self.range(first_created(&prefix(name))).await?;
+            let own = Need::Write(KeyRange::Key(key(name, lease)));
+            self.node.permit(&self.caller, own).map_err(status::status)?;
         }
         let grant = pb::LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 };
         let lease = self.lease.lease_grant(self.request(grant)).await?.into_inner().id;

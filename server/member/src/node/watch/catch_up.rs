@@ -17,9 +17,20 @@ use kvd_core::watch::{Matcher, encode_event};
 
 use super::batch::Batch;
 use super::classes::ClassKey;
-use super::hub::{ScanResult, Wanted, WatcherKey};
+use super::hub::{ScanResult, Unreadable, Wanted, WatcherKey};
 use super::request::Interest;
 use crate::limits::{CATCH_UP_BYTES, CATCH_UP_CHANGES, CATCH_UP_REVISIONS};
+
+/// Bytes that an event takes in the lists of each class that wants it.
+const LISTED_BYTES: usize = 128;
+
+/// How far a scan came.
+enum Reached {
+    /// To the end of this revision.
+    End(Revision),
+    /// Its first revision has too many events.
+    Overflow(Revision),
+}
 
 /// The events found for all watchers with the same interest.
 struct Gathered {
@@ -35,6 +46,8 @@ pub(super) struct Manner {
     pub(super) access: Access,
     /// The most bytes for each watcher, unless one revision has more.
     pub(super) offer_bytes: usize,
+    /// The most memory for all events of the scan, even within one revision.
+    pub(super) bytes_max: usize,
 }
 
 /// Reads history for these watchers, starting at the lowest revision that one of them needs.
@@ -54,7 +67,11 @@ pub(super) fn scan(
             one.next = one.next.max(mark.unwrap_or(one.next));
         }
         if let Some(mark) = is_gone(one.next) {
-            found.push(ScanResult { watcher: one.watcher, events: None, read: Err(mark) });
+            found.push(ScanResult {
+                watcher: one.watcher,
+                events: None,
+                read: Err(Unreadable::Compacted(mark)),
+            });
             continue;
         }
         from = Some(from.map_or(one.next, |from: Revision| from.min(one.next)));
@@ -65,7 +82,43 @@ pub(super) fn scan(
         });
         classes[at].watchers.push((one.watcher, one.next));
     }
-    let Some(from) = from else { return Ok(found) };
+    let Some(mut from) = from else { return Ok(found) };
+    let unread = |(watcher, next): (WatcherKey, Revision)| ScanResult {
+        watcher,
+        events: None,
+        read: Ok(Revision(next.0 - 1)),
+    };
+    loop {
+        match gather(view, from, &matcher(&classes), &mut classes, manner)? {
+            Reached::End(read) => {
+                classes
+                    .iter()
+                    .for_each(|class| hand_out(class, read, manner.offer_bytes, &mut found));
+                return Ok(found);
+            }
+            // One class alone may fit. The others get another turn.
+            Reached::Overflow(_) if classes.len() > 1 => {
+                found.extend(classes.drain(1..).flat_map(|class| class.watchers).map(unread));
+                classes[0].events = Vec::new();
+                from = classes[0].watchers.iter().map(|(_, next)| *next).min().unwrap_or(from);
+            }
+            Reached::Overflow(at) => {
+                for (watcher, next) in classes.into_iter().flat_map(|class| class.watchers) {
+                    found.push(match next <= at {
+                        true => {
+                            ScanResult { watcher, events: None, read: Err(Unreadable::TooLarge) }
+                        }
+                        false => unread((watcher, next)),
+                    });
+                }
+                return Ok(found);
+            }
+        }
+    }
+}
+
+/// Finds the classes of a key, by their positions.
+fn matcher(classes: &[Gathered]) -> Matcher<Vec<usize>> {
     // There are few ranges, so the fixed seed is harmless: an unbalanced tree stays small.
     let mut matcher: Matcher<Vec<usize>> = Matcher::new(0);
     for (at, class) in classes.iter().enumerate() {
@@ -73,24 +126,20 @@ pub(super) fn scan(
         same_range.push(at);
         matcher.insert(&class.interest.range, same_range);
     }
-    let read = gather(view, from, &matcher, &mut classes, manner.access)?;
-    for class in &classes {
-        hand_out(class, read, manner.offer_bytes, &mut found);
-    }
-    Ok(found)
+    matcher
 }
 
-/// Visits history from a revision on, up to the limits of one scan. Returns the last revision visited.
+/// Visits history from a revision on, up to the limits of one scan.
 fn gather(
     view: &View,
     from: Revision,
     matcher: &Matcher<Vec<usize>>,
     classes: &mut [Gathered],
-    access: Access,
-) -> Result<Revision, ReadError> {
+    Manner { access, bytes_max, .. }: Manner,
+) -> Result<Reached, ReadError> {
     let (mut bytes, mut changes, mut revisions) = (0, 0, 0);
     let mut last = None;
-    let mut read = view.revision();
+    let (mut reached, mut memory) = (Reached::End(view.revision()), 0);
     let mut failed = None;
     let visited = view.scan(from, view.revision(), access, &mut |event| {
         let main = event.change.main;
@@ -100,20 +149,31 @@ fn gather(
                 || changes >= CATCH_UP_CHANGES
                 || bytes >= CATCH_UP_BYTES;
             if is_full {
-                read = last.unwrap_or(main);
+                reached = Reached::End(last.unwrap_or(main));
                 return ControlFlow::Break(());
             }
         }
         last = Some(main);
         changes += 1;
         match take(view, &event, matcher, classes, access) {
-            Ok(taken) => bytes += taken,
+            Ok((offered, held)) => (bytes, memory) = (bytes + offered, memory + held),
             Err(error) => {
                 failed = Some(error);
                 return ControlFlow::Break(());
             }
         }
-        ControlFlow::Continue(())
+        if memory <= bytes_max {
+            return ControlFlow::Continue(());
+        }
+        for class in classes.iter_mut() {
+            class.events.truncate(class.events.partition_point(|(revision, _)| *revision < main));
+        }
+        reached = if revisions == 0 {
+            Reached::Overflow(main)
+        } else {
+            Reached::End(Revision(main.0 - 1))
+        };
+        ControlFlow::Break(())
     });
     match (failed, visited) {
         (Some(error), _) | (None, Err(error)) => Err(error),
@@ -121,24 +181,25 @@ fn gather(
         (None, Ok(Err(rejection))) => {
             Err(Fatal::Invariant(format!("a scan from {from}: {rejection}")).into())
         }
-        (None, Ok(Ok(()))) => Ok(read),
+        (None, Ok(Ok(()))) => Ok(reached),
     }
 }
 
-/// Gives an event to the classes that want it, and returns the bytes added.
+/// Gives an event to the classes that want it, and returns the bytes added to all of them, and the memory that this
+/// takes.
 fn take(
     view: &View,
     event: &Event,
     matcher: &Matcher<Vec<usize>>,
     classes: &mut [Gathered],
     access: Access,
-) -> Result<usize, ReadError> {
+) -> Result<(usize, usize), ReadError> {
     let main = event.change.main;
     let mut takers: Vec<usize> = Vec::new();
     matcher.visit(&event.kv.key, &mut |same_range| takers.extend(same_range));
     takers.retain(|at| active(Mutant::FilterForgotten) || classes[*at].interest.wants(event.kind));
     let (mut plain, mut with_prev): (Option<Bytes>, Option<Bytes>) = (None, None);
-    let mut bytes = 0;
+    let (mut bytes, listed) = (0, LISTED_BYTES * takers.len());
     for at in takers {
         let class = &mut classes[at];
         let encoded = match (&with_prev, &plain) {
@@ -154,7 +215,7 @@ fn take(
         bytes += encoded.len();
         class.events.push((main, encoded));
     }
-    Ok(bytes)
+    Ok((bytes, listed + plain.iter().chain(&with_prev).map(Bytes::len).sum::<usize>()))
 }
 
 /// Gives each watcher of a class the events from its next revision on. Watchers that start at the same event share one

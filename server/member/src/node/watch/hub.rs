@@ -117,8 +117,17 @@ pub(crate) struct ScanResult {
     pub(crate) watcher: WatcherKey,
     /// The events for this watcher, if there were any.
     pub(crate) events: Option<Arc<Batch>>,
-    /// The last revision that the scan covered, or the compaction mark if the watcher needs events from before it.
-    pub(crate) read: Result<Revision, Revision>,
+    /// The last revision that the scan covered.
+    pub(crate) read: Result<Revision, Unreadable>,
+}
+
+/// Why a watcher cannot get the revision that it needs next.
+#[derive(Debug)]
+pub(crate) enum Unreadable {
+    /// It is before this compaction mark.
+    Compacted(Revision),
+    /// Its events take more memory than a response may.
+    TooLarge,
 }
 
 /// Numbers of streams and watches.

@@ -36,7 +36,7 @@ use self::hub::{Delivering, Hub, ScanResult};
 use self::outbox::Waiting;
 use crate::apply::Published;
 use crate::apply::feed::{Changes, Feed};
-use crate::budget::Budget;
+use crate::budget::{Budget, Budgets};
 use crate::fatal::FatalSignal;
 use crate::limits::{
     CATCH_UP_OFFER_BYTES, DELIVERIES_PER_TURN, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
@@ -60,6 +60,8 @@ pub(crate) struct Watches {
     meters: WatchMeters,
     waiting: Arc<Waiting>,
     budget: Budget,
+    /// The most memory for the events of one revision.
+    revision_bytes_max: usize,
     /// The last revision that the hub has handled.
     revision: watch::Sender<Revision>,
     /// Notified when a watcher is behind and its stream has room.
@@ -75,12 +77,14 @@ impl Watches {
         readers: ReaderPool,
         fatal: FatalSignal,
         meters: WatchMeters,
-        budget: Budget,
+        budgets: &Budgets,
     ) -> Self {
+        let budget = budgets.events.clone();
         let revision = published.view().revision();
         Self {
             hub: Mutex::new(Hub::new(revision, budget.clone())),
             budget,
+            revision_bytes_max: usize::try_from(budgets.answer_bytes_max).unwrap_or(usize::MAX),
             feed,
             published,
             readers,
@@ -282,7 +286,7 @@ impl Watches {
     fn manner(&self, access: Access) -> Manner {
         let is_full = self.waiting.bytes() > WATCH_BYTES_MAX;
         let offer_bytes = if is_full { WATCH_STREAM_BYTES_MIN } else { CATCH_UP_OFFER_BYTES };
-        Manner { access, offer_bytes }
+        Manner { access, offer_bytes, bytes_max: self.revision_bytes_max }
     }
 
     /// Announces the hub's revision, and wakes the task that reads history if a watcher needs it.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::codec::command_name;
-use kvd_core::event::EventKind;
 use kvd_core::lease::table::LeaseChange;
 use kvd_core::outcome::Applied;
 use prometheus_client::metrics::counter::Counter;
@@ -67,18 +66,13 @@ impl ApplyMeters {
             let (index, took) = (applied.log_id.index.0, format!("{took:?}"));
             tracing::warn!(took, operation, index, "apply request took too long");
         }
+        self.puts.inc_by(applied.changed.puts);
+        self.put_bytes.inc_by(i64::try_from(applied.changed.put_bytes).unwrap_or(i64::MAX));
+        self.deletes.inc_by(applied.changed.deletes);
         for event in &applied.events {
-            match event.kind {
-                EventKind::Put => {
-                    self.puts.inc();
-                    let bytes = event.kv.key.len() + event.kv.value.len();
-                    self.put_bytes.inc_by(i64::try_from(bytes).unwrap_or(i64::MAX));
-                }
-                EventKind::Delete => drop(self.deletes.inc()),
-            }
             self.hot.written(&event.kv.key);
         }
-        if applied.events.len() > 1 {
+        if applied.changed.keys() > 1 {
             self.transactions.inc();
         }
         for change in &applied.leases {

@@ -9,11 +9,14 @@ use kvd_core::ids::Revision;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::watch::encode_event;
 
-use super::{Hub, ScanResult, Wanted, Watcher, WatcherKey, WatcherState};
+use super::{Hub, ScanResult, Unreadable, Wanted, Watcher, WatcherKey, WatcherState};
 use crate::limits::{CATCH_UP_NEAR, CATCH_UP_REVISIONS, CATCH_UP_WATCHERS};
 use crate::node::watch::batch::Batch;
 use crate::node::watch::classes::{Class, ClassKey};
 use crate::node::watch::outbox::Message;
+
+/// The reason for the end of a watch that cannot get a revision.
+const TOO_LARGE: &str = "kvd: the events of one revision are larger than --max-response-bytes allows; read the keys again, and watch from a later revision";
 
 /// The events of a slice while they are delivered.
 pub(crate) struct Delivering {
@@ -206,7 +209,11 @@ impl Hub {
         let id = watcher.id;
         let read = match found.read {
             Ok(read) => read,
-            Err(mark) => {
+            Err(Unreadable::TooLarge) => {
+                let stream = watcher.stream;
+                return self.end(stream, id, TOO_LARGE);
+            }
+            Err(Unreadable::Compacted(mark)) => {
                 if stream.outbox.offer(Message::Compacted { id, mark }) {
                     watcher.state = WatcherState::Compacted;
                 } else {

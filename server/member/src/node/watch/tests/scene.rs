@@ -73,7 +73,7 @@ impl Scene {
             readers,
             FatalSignal::new(),
             meters.watches,
-            crate::budget::Budgets::for_tests().events.clone(),
+            &crate::budget::Budgets::for_tests(),
         ));
         watches.start(true);
         Self { applier, watches, index: 0, revision: 1, model: Model::default() }
