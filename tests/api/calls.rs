@@ -99,8 +99,8 @@ async fn the_watches_of_one_address_leave_memory_for_others() -> anyhow::Result<
     };
     let create = || RequestUnion::CreateRequest(large.clone());
     let mut greedy = open(1).await?;
-    // A quarter of the memory, less the overhead.
-    for number in 0..MEMORY_MIB / 4 - 1 {
+    // A quarter of the memory, less the overhead and the stream's buffer.
+    for number in 0..MEMORY_MIB / 4 - 2 {
         ensure!(greedy(create()).await?.is_empty(), "watch {number}");
     }
     ensure!(greedy(create()).await? == "etcdserver: too many requests");
