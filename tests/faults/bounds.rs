@@ -1,8 +1,6 @@
 //! Requests that ask for more memory or work than a member has. `tests/lab/floods.rs` sends such requests from a thousand
 //! connections.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 use h2::RecvStream;
@@ -208,7 +206,7 @@ fn the_keys_of_a_lease_are_a_response_like_any_other() -> anyhow::Result<()> {
 
 /// Each watch begins after the one before has its events, so none shares them with another.
 #[test]
-fn watchers_wait_while_unread_events_fill_the_budget() -> anyhow::Result<()> {
+fn watchers_that_take_no_events_give_way_once_they_fill_the_budget() -> anyhow::Result<()> {
     let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
     let start_revision = fill(&caller, "key", 8_000, 5_000)? + 1;
@@ -223,26 +221,23 @@ fn watchers_wait_while_unread_events_fill_the_budget() -> anyhow::Result<()> {
             anyhow::Ok(Connection::open(url).await?.begin(&watch).await?.await?.into_body())
         })
     };
-    let receive = |answers: &mut RecvStream, patience| {
+    let receive = |answers: &mut RecvStream| {
         let events = async {
             // The first response only says that the watch was created.
             while answers.data().await.context("the watch goes on")??.len() < 1_000 {}
             anyhow::Ok(())
         };
-        caller.run(|_| async { timeout(patience, events).await }).ok().transpose()
+        caller.run(|_| async { timeout(wait::TIMEOUT, events).await }).ok().transpose()
     };
     let mut unread = Vec::new();
     // The budget has room for six revisions of 40 MB.
     for _ in 0..6 {
         let mut answers = open()?;
-        ensure!(receive(&mut answers, wait::TIMEOUT)?.is_some());
+        ensure!(receive(&mut answers)?.is_some());
         unread.push(answers);
     }
-    let mut waiting = open()?;
-    ensure!(receive(&mut waiting, Duration::from_secs(2))?.is_none(), "it did not wait");
-    drop(unread);
-    ensure!(receive(&mut waiting, wait::TIMEOUT)?.is_some());
-    Ok(())
+    ensure!(receive(&mut open()?)?.is_some());
+    cluster.members()[0].wait_log("closed the connection of a client that stalls")
 }
 
 /// Together they have many times the memory that the member takes. Those that are not compressed must also get through

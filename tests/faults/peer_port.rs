@@ -224,7 +224,8 @@ fn members_that_connect_with_nameless_certificates_work_and_are_reported() -> Re
 #[test]
 fn a_member_follows_a_leader_that_joined_while_it_was_down() -> Result<()> {
     let site = Site::new(4)?;
-    let (mut cluster, _) = site.start(3, &[])?;
+    // The strict check refuses a fourth member once the leader has noticed that the third is down.
+    let (mut cluster, _) = site.start(3, &["--strict-reconfig-check=false".to_owned()])?;
     cluster.member(2).kill()?;
     let caller = site.caller(cluster.endpoints()[..2].to_vec())?;
     caller.put("a", "1")?;
