@@ -17,15 +17,22 @@ use super::status;
 /// The memory that is assumed if the system states none.
 const MEMORY_BYTES_ASSUMED: u64 = 8 << 30;
 
+/// Growth in bytes after which the limit is read again.
+const LOOK_BYTES: usize = 16 << 20;
+
 /// The bytes that all lasting calls of a member retain.
 pub(crate) struct Retained {
-    bytes_max: usize,
+    /// Tells the most bytes. A container's limit can change while the member runs.
+    limit: fn() -> usize,
     counts: Mutex<Counts>,
 }
 
 #[derive(Default)]
 struct Counts {
     total: usize,
+    bytes_max: usize,
+    /// The total from which the limit is read again.
+    next_look: usize,
     by_address: HashMap<Option<IpAddr>, usize>,
 }
 
@@ -43,11 +50,11 @@ impl Retained {
     /// Allows half of the memory that this process may use. A fixed number would be too large for a small container, or
     /// too small for a member with a million watches.
     pub(crate) fn of_process() -> Arc<Self> {
-        Self::new(usize::try_from(memory_bytes() / 2).unwrap_or(usize::MAX))
+        Self::new(|| usize::try_from(memory_bytes() / 2).unwrap_or(usize::MAX))
     }
 
-    fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, counts: Mutex::default() })
+    fn new(limit: fn() -> usize) -> Arc<Self> {
+        Arc::new(Self { limit, counts: Mutex::default() })
     }
 
     /// Counts a new call.
@@ -87,7 +94,11 @@ impl Claim {
         let before = self.bytes.load(Ordering::Relaxed);
         let own = counts.by_address.get(&self.address).copied().unwrap_or(0);
         let (own, total) = (own - before + bytes, counts.total - before + bytes);
-        if bytes > before && own > self.retained.bytes_max.saturating_sub(total) {
+        if total >= counts.next_look {
+            (counts.bytes_max, counts.next_look) = ((self.retained.limit)(), usize::MAX);
+        }
+        counts.next_look = counts.next_look.min(total.saturating_add(LOOK_BYTES));
+        if bytes > before && own > counts.bytes_max.saturating_sub(total) {
             return false;
         }
         self.bytes.store(bytes, Ordering::Relaxed);
@@ -141,7 +152,7 @@ mod tests {
 
     #[test]
     fn an_address_leaves_as_much_as_it_takes() {
-        let retained = Retained::new(1000);
+        let retained = Retained::new(|| 1000);
         let claim = |last: u8, base| retained.claim(Some(IpAddr::from([10, 0, 0, last])), base);
         let first = claim(1, 100).unwrap();
         assert!(first.keep(401).is_err() && first.keep(400).is_ok());

@@ -52,7 +52,7 @@ impl Scene {
             samples,
             meters: meters.apply,
             traces: Default::default(),
-            budgets: crate::budget::Budgets::for_tests(),
+            budgets: Budgets::for_tests(),
         };
         let applier =
             Applier::start(threads, state, send, Rhythm::alone(u64::MAX), fatal, followers)
@@ -73,7 +73,7 @@ impl Scene {
             readers,
             FatalSignal::new(),
             meters.watches,
-            &crate::budget::Budgets::for_tests(),
+            &Budgets::for_tests(),
         ));
         watches.start(true);
         Self { applier, watches, index: 0, revision: 1, model: Model::default() }
