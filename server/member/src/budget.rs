@@ -27,8 +27,8 @@ use crate::shutdown::Shutdown;
 /// How often a waiting request looks for stalled clients.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// A step that takes longer than this is followed by a pause of its own length.
-const STEP_WITHOUT_PAUSE: Duration = Duration::from_millis(2);
+/// Time of long steps after which a pause follows, of a quarter of that time.
+const STEPS_WITHOUT_PAUSE: Duration = Duration::from_millis(4);
 
 /// All budgets of a member.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ pub struct Budgets {
     pub(crate) events: Budget,
     /// The most memory of one answer.
     pub answer_bytes_max: u64,
-    /// When the next long step may begin.
-    next_step: tokio::sync::Mutex<Instant>,
+    /// The time that long steps have taken since the last pause.
+    stepped: tokio::sync::Mutex<Duration>,
 }
 
 impl Budgets {
@@ -76,7 +76,7 @@ impl Budgets {
             committed: single(UNCOUNTED_BYTES, answer_bytes_max.saturating_mul(2)),
             events: single(WATCH_STREAM_BYTES_MIN as u64, WATCH_BYTES_MAX as u64),
             answer_bytes_max,
-            next_step: tokio::sync::Mutex::new(Instant::now()),
+            stepped: tokio::sync::Mutex::default(),
         }
     }
 
@@ -116,19 +116,17 @@ impl Budgets {
     }
 
     /// Runs a step that keeps this thread busy for milliseconds, such as unpacking a large message. Such steps take
-    /// turns, and other requests run between them.
-    pub async fn long_step<T>(&self, step: impl FnOnce() -> T) -> T {
-        let mut next = self.next_step.lock().await;
-        if Instant::now() < *next {
-            tokio::time::sleep_until(*next).await;
+    /// turns, and other requests run between them. A step must not wait for a client.
+    pub async fn long_step<T>(&self, step: impl Future<Output = T>) -> T {
+        let mut stepped = self.stepped.lock().await;
+        if *stepped > STEPS_WITHOUT_PAUSE {
+            // To yield is not enough: the HTTP library polls a body again at once.
+            tokio::time::sleep(*stepped / 4).await;
+            *stepped = Duration::ZERO;
         }
-        tokio::task::yield_now().await;
         let begun = Instant::now();
-        let result = step();
-        let took = begun.elapsed();
-        if took > STEP_WITHOUT_PAUSE {
-            *next = begun + 2 * took;
-        }
+        let result = step.await;
+        *stepped += begun.elapsed();
         result
     }
 }

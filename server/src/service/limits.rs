@@ -28,8 +28,9 @@ pub(crate) const SMALL_MESSAGE_BYTES: usize = 16 << 10;
 /// Copies of a request that are in memory until it is answered: as received, as proposal, and on the way to the leader.
 pub(crate) const MESSAGE_COPIES: u64 = 3;
 
-/// Bytes of memory for one comparison or operation of a transaction, as message and as command.
-pub(crate) const TXN_PART_BYTES: u64 = 512;
+/// Bytes of memory for one comparison or operation of a transaction, as message, as command, in the checks and in the
+/// answer.
+pub(crate) const TXN_PART_BYTES: u64 = 1024;
 
 /// Comparisons and operations of a transaction at all depths together, unless `--max-txn-ops` allows more at one level.
 /// etcd limits each level alone. Beyond it, the transaction has too many operations.

@@ -126,7 +126,8 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         }
         // Nothing tells how large it will be.
         let mut share = take(cost(*bytes_max, txn_parts_max.unwrap_or(0))).await?;
-        let message = Box::pin(budgets.long_step(|| decompress(&message, *bytes_max))).await?;
+        let message =
+            Box::pin(budgets.long_step(async { decompress(&message, *bytes_max) })).await?;
         let message = message.ok_or_else(|| messages::too_large_uncompressed(bytes_max))?;
         share.shrink(self.intake.cost(&message)?);
         Ok((message, share))

@@ -68,13 +68,18 @@ impl Answers {
             }
             out.extend_from_slice(before.as_bytes());
             self.begin(self.kind.clone(), length, &mut out);
-        } else {
-            // Hundreds of large answers would keep this thread from other requests.
-            self.budgets.long_step(|| ()).await;
         }
-        while out.len() < WHOLE_BYTES && !self.open.is_empty() {
-            self.step(&mut out).await?;
-        }
+        // The step must not wait for the bytes that it converts.
+        let left = self.value_left + self.open.iter().map(|open| open.left).sum::<usize>();
+        self.call.peek(left.min(2 * WHOLE_BYTES + FIELD_HEAD_BYTES)).await?;
+        let budgets = Arc::clone(&self.budgets);
+        let convert = async {
+            while out.len() < WHOLE_BYTES && !self.open.is_empty() {
+                self.step(&mut out).await?;
+            }
+            Ok::<_, Status>(())
+        };
+        budgets.long_step(convert).await?;
         if self.open.is_empty() {
             out.extend_from_slice(after.as_bytes());
         }

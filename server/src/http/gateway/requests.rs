@@ -98,7 +98,7 @@ impl Requests {
         share.wait_for(None);
         let message = match end <= SMALL_MESSAGE_BYTES {
             true => convert()?,
-            false => self.intake.budgets.long_step(convert).await?,
+            false => self.intake.budgets.long_step(async { convert() }).await?,
         };
         share.shrink(message.len() as u64);
         Ok(share.attach(message))
