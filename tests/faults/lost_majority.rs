@@ -45,6 +45,7 @@ fn forced(cluster: &Cluster) -> Vec<String> {
 }
 
 /// `--force-new-cluster` keeps data and ids and drops the other members for good; then the cluster can grow again.
+/// The flag stays in all members' flags, as in a manifest, and acts again only after a start without it.
 #[test]
 fn a_member_goes_on_alone() -> anyhow::Result<()> {
     let (mut cluster, caller, last) = survivor(&[])?;
@@ -56,9 +57,6 @@ fn a_member_goes_on_alone() -> anyhow::Result<()> {
     let header = members.header.context("a header")?;
     ensure!(members.members.len() == 1 && members.members[0].id == header.member_id, "{members:?}");
     caller.put("k0", "alone")?;
-    // Once more with the flag, and then without it.
-    cluster.member(0).restart()?;
-    cluster.member(0).arguments_mut().retain(|argument| argument != FORCE);
     cluster.member(0).restart()?;
     ensure!(caller.get("k0")?.context("a key")?.value == "alone", "lost by a restart");
 
@@ -71,10 +69,32 @@ fn a_member_goes_on_alone() -> anyhow::Result<()> {
     let place = cluster.place()?;
     let new = MemberAddRequest { peer_ur_ls: vec![place.peer_url()], is_learner: false };
     caller.run(|client| async move { client.member_add(new).await })?;
-    let at = cluster.join(&place, &[0], &[])?;
+    let at = cluster.join(&place, &[0], &[FORCE.to_owned()])?;
     cluster.members()[at].wait_ready()?;
+    caller.put("k0", "together")?;
+
+    // All hosts boot, and one is ready before the other.
+    for [first, second] in [[0, at], [at, 0]] {
+        cluster.member(second).kill()?;
+        cluster.member(first).spawn()?;
+        cluster.member(first).wait_log("--force-new-cluster is ignored")?;
+        cluster.member(second).restart()?;
+    }
+    let count = || {
+        let list = || Ok(caller.run(async |client| client.member_list().await)?.members.len());
+        wait::ok("the cluster serves", list)
+    };
+    ensure!(count()? == 2, "the flag acted again");
     let both = [0, at].map(|at| cluster.members()[at].client_url().to_owned());
-    Caller::new(&both)?.ensure_same_hashes()
+    Caller::new(&both)?.ensure_same_hashes()?;
+
+    cluster.member(0).arguments_mut().retain(|argument| argument != FORCE);
+    cluster.member(0).restart()?;
+    cluster.member(at).kill()?;
+    cluster.member(0).arguments_mut().push(FORCE.to_owned());
+    cluster.member(0).restart()?;
+    ensure!(count()? == 1, "the flag did not act");
+    Ok(())
 }
 
 /// A member that is killed during the change is either still in its old cluster or alone, and always has all its data.
@@ -84,8 +104,8 @@ fn a_member_that_is_killed_meanwhile_is_whole() -> anyhow::Result<()> {
     cluster.member(0).arguments_mut().push(FORCE.to_owned());
     for _ in 0..4 {
         cluster.member(0).spawn()?;
-        // The entry for the change is being written to the disk.
-        cluster.members()[0].wait_log("goes on alone")?;
+        // The entry for the change is being written to the disk, unless an earlier start has completed it.
+        cluster.members()[0].wait_log(FORCE)?;
         cluster.member(0).kill()?;
     }
     cluster.member(0).restart()?;

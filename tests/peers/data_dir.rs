@@ -62,7 +62,7 @@ fn write_as_users(stop: &Stop, release: &Release) -> anyhow::Result<()> {
     ctl(&["role", "delete", "writer"])?;
     ctl(&["user", "delete", "bob"])?;
     ctl(&["role", "grant-permission", "reader", "read", "later"])?;
-    // etcd 3.5 does not check the rights that a nested transaction needs.
+    // Only later patch releases of etcd 3.5 and 3.6 check the rights that a nested transaction needs.
     let alice = Caller::with(Options::new([stop.endpoint.clone()]).user("alice", "pw"))?;
     let create = Txn::new().when(Compare::absent("alices")).then(Op::put("alices", "v"));
     let inner = Request::RequestTxn(create.into());
@@ -74,7 +74,8 @@ fn write_as_users(stop: &Stop, release: &Release) -> anyhow::Result<()> {
 
 /// Fills an etcd, kills it, and restores its directory: as it is, and with the database of its first second, so that
 /// everything has to come from the log.
-fn killed(release: Release) -> anyhow::Result<()> {
+fn killed(of: Etcd) -> anyhow::Result<()> {
+    let release = Release::of(of)?;
     let folder = tempfile::tempdir()?;
     let path = |name: &str| folder.path().join(name);
     let etcd = Program::Etcd(release.etcd.clone());
@@ -101,6 +102,11 @@ fn killed(release: Release) -> anyhow::Result<()> {
         let kvctl = programs::kvctl()?;
         fs::create_dir(path(name).join("kvd"))?;
         let (from, to) = (path(name).join("dir"), path(name).join("kvd"));
+        if name == "early" && of != Etcd::V3_7 {
+            let said = restore(&kvctl, &from, &to, &[]).err().context("a guess")?.to_string();
+            ensure!(said.contains("disagree") && said.contains("etcd-version"), "{said}");
+        }
+        fs::write(from.join("etcd-version"), of.version())?;
         let place = restore(&kvctl, &from, &to, &["--bump-revision=0"])?;
         let mut restored = Stop::start(&Program::kvd()?, place, &[])?;
         restored.has(&expected, &release).with_context(|| format!("{name} database"))?;
@@ -116,17 +122,17 @@ fn killed(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn a_killed_etcd_3_5_is_restored() -> anyhow::Result<()> {
-    killed(Release::of(Etcd::V3_5)?)
+    killed(Etcd::V3_5)
 }
 
 #[test]
 fn a_killed_etcd_3_6_is_restored() -> anyhow::Result<()> {
-    killed(Release::of(Etcd::V3_6)?)
+    killed(Etcd::V3_6)
 }
 
 #[test]
 fn a_killed_etcd_3_7_is_restored() -> anyhow::Result<()> {
-    killed(Release::of(Etcd::V3_7)?)
+    killed(Etcd::V3_7)
 }
 
 /// The leader of three members has acknowledged writes before its log says that they are committed.
@@ -198,10 +204,12 @@ fn a_damaged_log_is_refused() -> anyhow::Result<()> {
     let flipped = changed("flipped", &|bytes| bytes[second] ^= 1)?;
     refused(&flipped, &[&name, "damaged at byte", "checksum"])?;
     let cut = changed("cut", &|bytes| bytes.truncate(second))?;
-    refused(&cut, &[&name, "damaged at byte"])?;
-    // The power failed while the last record was written: the disk has only its first sectors.
-    let torn = changed("torn", &|bytes| bytes[(third + 600).next_multiple_of(512)..].fill(0))?;
-    for (directory, state) in [(&data, "\"revision\":4,"), (&torn, "\"revision\":3,")] {
+    // The power failed while the last record was written: the disk has only some of its sectors.
+    let sector = (third + 600).next_multiple_of(512);
+    let torn = changed("torn", &|bytes| bytes[sector..].fill(0))?;
+    let hole = changed("hole", &|bytes| bytes[sector..sector + 512].fill(0))?;
+    for (directory, revision) in [(&data, 4), (&torn, 3), (&hole, 3), (&cut, 2)] {
+        let state = &format!("\"revision\":{revision},");
         let status = status(directory)?;
         ensure!(status.contains(state), "{status} instead of {state}");
     }

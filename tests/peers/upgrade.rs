@@ -263,7 +263,7 @@ fn exchange_snapshots(release: &Release) -> Result<()> {
 }
 
 /// Replaces the program at `path`, as a package does. A member runs it from its next start on.
-fn install(program: &Path, path: &Path) -> Result<()> {
+pub(super) fn install(program: &Path, path: &Path) -> Result<()> {
     let link = path.with_extension("new");
     symlink(program, &link)?;
     Ok(std::fs::rename(link, path)?)

@@ -70,7 +70,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "force-new-cluster",
         Kind::Bool,
         "false",
-        "Continue as the only member, with the existing data, after a majority was lost for good; use it for one start only.",
+        "Continue as the only member, with the existing data, after a majority was lost for good; it acts once, and again only after a start without it.",
     ),
     served(
         "topology",

@@ -5,6 +5,7 @@
 //! a [`DecodeError`], never a panic.
 
 mod auth;
+mod format;
 mod outcome;
 mod proposal;
 mod query;
@@ -21,6 +22,7 @@ use crate::limits::COUNTER_MAX;
 pub(crate) use auth::{
     decode_auth, decode_role, decode_user, encode_auth, encode_role, encode_user,
 };
+pub use format::Format;
 pub use outcome::{decode_outcome, encode_outcome};
 pub(crate) use proposal::{alarm_kind, alarm_number};
 pub use proposal::{command_name, decode_proposal, encode_proposal, trace};

@@ -3,6 +3,7 @@
 
 mod data_dir;
 mod database;
+mod notes;
 mod overlay;
 mod stream;
 
@@ -19,7 +20,7 @@ use kvd_core::command::Entry;
 use kvd_core::ids::Revision;
 use kvd_core::outcome::{Fatal, Rejection};
 use kvd_core::snapshot::Piece;
-use kvd_core::snapshot::etcd::{Damage, Import, Imported, Replay};
+use kvd_core::snapshot::etcd::{Damage, Import, Imported, Release, Replay};
 use kvd_core::snapshot::stream_file::{self, HEAD_BYTES, Head, HeadError};
 use kvd_core::view::{Access, KvHash};
 use ring::digest;
@@ -93,6 +94,9 @@ pub enum FileError {
         /// The damage in the file.
         damage: Damage,
     },
+    /// The operator's note of etcd's release cannot be read.
+    #[error("its file {} must hold one version of etcd, such as 3.5.21", Release::FILE)]
+    NoRelease,
     /// The file does not have the history that was asked for.
     #[error("mvcc: {0}")]
     Refused(Rejection),
@@ -263,6 +267,12 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
         self.has_hash
     }
 
+    /// One line for each part of a data directory that the checked state lacks.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        self.data_dir.as_ref().map_or_else(Vec::new, |data_dir| data_dir.warnings.clone())
+    }
+
     /// Reads the whole file, and checks its hash and that its content is a consistent state. Without `needs_hash`, a
     /// missing or wrong hash is ignored. A data directory needs no hash, but its log.
     pub fn check(&mut self, needs_hash: bool) -> Result<Checked, FileError> {
@@ -300,7 +310,7 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
             }
         };
         let database = import.finish(is_whole)?;
-        let replay = match &self.data_dir {
+        let replay = match &mut self.data_dir {
             Some(data_dir) => data_dir.replay(&database)?,
             None => None,
         };

@@ -15,6 +15,7 @@ use std::thread;
 use anyhow::{Context as _, anyhow, bail};
 use kvd_config::{Config, Invocation};
 use kvd_core::checkpoint::Meta;
+use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId, Revision};
 use kvd_core::member_id;
@@ -64,6 +65,8 @@ pub struct Restored {
     pub member_id: MemberId,
     /// The revision of the restored store.
     pub revision: Revision,
+    /// One line for each part of etcd's data directory that was left out.
+    pub warnings: Vec<String>,
 }
 
 /// Creates a data directory from a snapshot.
@@ -92,7 +95,7 @@ pub fn restore(options: &Restore) -> anyhow::Result<Restored> {
         Ok((identity, revision)) => {
             place.fill()?;
             let (cluster_id, member_id) = (identity.cluster, identity.member);
-            Ok(Restored { data_dir, cluster_id, member_id, revision })
+            Ok(Restored { data_dir, cluster_id, member_id, revision, warnings: file.warnings() })
         }
         Err(error) => {
             let clear = || -> anyhow::Result<()> {
@@ -152,7 +155,7 @@ fn build(
     let mut data_dir = DataDir::open_or_create(Arc::clone(&disk), root, Some(identity))?;
     let members = Membership { voters: vec![founders.keys().copied().collect()], nodes: founders };
     let (number, path) = data_dir.next_state()?;
-    let meta = fill_store(file, &disk, &path, members, revisions_skipped)?;
+    let meta = fill_store(file, &mut data_dir, &path, members, revisions_skipped)?;
     data_dir.switch(number)?;
     settle(&*disk)?;
     match &config.wal_dir {
@@ -165,22 +168,28 @@ fn build(
 /// Writes the state durably into a new store.
 fn fill_store(
     file: &mut SnapshotFile<File>,
-    disk: &Arc<dyn Disk>,
+    data_dir: &mut DataDir,
     path: &Path,
     members: Membership,
     revisions_skipped: i64,
 ) -> anyhow::Result<Meta> {
-    let free = Arc::clone(disk);
+    let free = Arc::clone(data_dir.disk());
     let options = StoreOptions {
         flushed: Box::new(|_took| {}),
         rest: Box::new(|_length| {}),
         free_bytes: Box::new(move || free.free_bytes()),
     };
     let mut store = Receiver::alone(SledStore::open(path, options)?)?;
-    let mut put = |piece| match piece {
-        Piece::Row { table, id, row } => store.put_row(table, &id, &row),
-        Piece::Block { id, block } => store.put_block(id, &block),
-        Piece::Header { .. } | Piece::End => Ok(()),
+    let mut put = |piece| -> anyhow::Result<()> {
+        match piece {
+            Piece::Row { table, id, row } => {
+                data_dir.require(Format::of_rows(table))?;
+                store.put_row(table, &id, &row)?;
+            }
+            Piece::Block { id, block } => store.put_block(id, &block)?,
+            Piece::Header { .. } | Piece::End => {}
+        }
+        Ok(())
     };
     let mut founding = Founding::default();
     let (ready, pieces) = mpsc::sync_channel(PIECES_AHEAD);

@@ -42,6 +42,7 @@ pub(super) fn adopt(config: &Config) -> anyhow::Result<()> {
             revisions_skipped: 0,
         })
         .context("taking over etcd's data")?;
+        restored.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         fs::rename(&member, &old)?;
         tracing::info!(
             revision = %restored.revision,

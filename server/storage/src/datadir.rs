@@ -9,11 +9,12 @@
 //!   FOUNDING     in the beginning: the member's cluster may never have come about
 //!   AWAITED      rarely there: the member must have this entry before it takes part in an election
 //!   REMOVED      rarely there: the member was removed from its cluster, and does not start again
+//!   FORCED       rarely there: `--force-new-cluster` has acted, and every start since had the flag
 //!   TIMES        the program's notes on when which revision was the newest
 //!   wal/         the log
 //!   state-<n>/   a checkpoint store
 //! ```
-//! The log's folder has its own LOCK and a copy of FORMAT, and may be outside the directory.
+//! The log's folder has its own LOCK and a FORMAT that names its owner, and may be outside the directory.
 //!
 //! FORMAT and CURRENT are replaced atomically and durably. A directory that is damaged, newer or not kvd's is refused
 //! with one clear line. The content of the log and of the states is not interpreted here.
@@ -24,6 +25,7 @@ mod beside;
 mod divergence;
 mod error;
 mod files;
+mod forced;
 mod founding;
 mod log_folder;
 mod removal;
@@ -33,6 +35,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvd_core::codec::Format;
 use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 
 pub use self::aside::call_off_start;
@@ -43,6 +46,7 @@ pub use self::divergence::Divergence;
 pub use self::error::DataDirError;
 use self::error::io_error;
 use self::files::{make_member_folder, read_text, replace_text};
+pub use self::forced::{forget_forced, note_forced, was_forced};
 pub use self::founding::settle;
 pub use self::log_folder::FoundLog;
 use self::log_folder::LogFolder;
@@ -58,10 +62,8 @@ const DIVERGED: &str = "member/DIVERGED";
 const FOUNDING: &str = "member/FOUNDING";
 const AWAITED: &str = "member/AWAITED";
 const REMOVED: &str = "member/REMOVED";
+const FORCED: &str = "member/FORCED";
 const WAL: &str = "member/wal";
-
-/// The newest data directory format that this program reads, and the one it writes.
-pub const FORMAT_VERSION: u32 = 1;
 
 /// The member that owns a data directory; written once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +82,7 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     identity: Option<Identity>,
+    format: Format,
     current: Option<u64>,
     /// The folder of the log, once that is decided.
     log: Option<LogFolder>,
@@ -123,14 +126,16 @@ impl DataDir {
             other => other.map_err(at)?,
         };
         let root = root.to_owned();
-        let mut dir = Self { disk, root, identity: None, current: None, log: None, _lock: lock };
-        dir.identity = match dir.read(FORMAT)? {
-            Some(text) => Some(parse_format(&text).map_err(|flaw| dir.flaw(flaw))?),
-            None => {
-                dir.check_unused()?;
-                None
+        let format = Format::First;
+        let mut dir =
+            Self { disk, root, identity: None, format, current: None, log: None, _lock: lock };
+        match dir.read(FORMAT)? {
+            Some(text) => {
+                let (identity, format) = parse_format(&text).map_err(|flaw| dir.flaw(flaw))?;
+                (dir.identity, dir.format) = (Some(identity), format);
             }
-        };
+            None => dir.check_unused()?,
+        }
         dir.current = match dir.read(CURRENT)? {
             Some(text) => Some(
                 parse_current(&text)
@@ -161,7 +166,7 @@ impl DataDir {
         self.disk.sync_dir(log).map_err(|error| self.io_error(error))?;
         remove(Path::new(FORMAT))?;
         self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
-        self.identity = None;
+        (self.identity, self.format) = (None, Format::First);
         Ok(())
     }
 
@@ -171,7 +176,7 @@ impl DataDir {
         self.disk.create_dir_all(Path::new(WAL)).map_err(|error| self.io_error(error))?;
         founding::note(&*self.disk).map_err(|error| self.io_error(error))?;
         self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
-        self.replace(FORMAT, &format_text(&identity))?;
+        self.replace(FORMAT, &format_text(&identity, self.format))?;
         // Makes the name `member` itself durable.
         self.disk.sync_dir(Path::new("")).map_err(|error| self.io_error(error))?;
         self.identity = Some(identity);
@@ -181,6 +186,21 @@ impl DataDir {
     /// The directory's owner; `None` if it has never been used.
     pub fn identity(&self) -> Option<Identity> {
         self.identity
+    }
+
+    /// The format that the directory says it has.
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
+    /// Raises the format durably, unless it is already this one or newer. Call it before data of that format is stored.
+    pub fn require(&mut self, format: Format) -> Result<(), DataDirError> {
+        if format > self.format {
+            let empty = || DataDirError::Empty { root: self.root.clone() };
+            self.replace(FORMAT, &format_text(&self.identity.ok_or_else(empty)?, format))?;
+            self.format = format;
+        }
+        Ok(())
     }
 
     /// Whether the member's cluster may never have been formed. If so, the log shows whether it was.
@@ -306,18 +326,20 @@ mod tests {
     #[test]
     fn texts_are_a_promise() {
         assert_eq!(
-            format_text(&IDENTITY),
+            format_text(&IDENTITY, Format::First),
             "kvd data directory\nformat 1\ncluster cdf8181e32277449\nmember 8e9e05c52164694d\n\
              incarnation 7\nhash xxh3-64\ncrc 502390dc\n"
         );
         assert_eq!(current_text(3), "state-3\ncrc ba36be19\n");
-        assert!(parse_format(&format_text(&IDENTITY)).is_ok_and(|found| found == IDENTITY));
+        let second = format_text(&IDENTITY, Format::Second);
+        assert!(second.contains("\nformat 2\n"));
+        assert!(parse_format(&second).is_ok_and(|found| found == (IDENTITY, Format::Second)));
         assert_eq!(parse_current(&current_text(3)), Some(3));
     }
 
     #[test]
     fn every_flipped_bit_is_found() {
-        let texts = [format_text(&IDENTITY), current_text(12)];
+        let texts = [format_text(&IDENTITY, Format::First), current_text(12)];
         for (text, bit) in texts.iter().flat_map(|text| (0..text.len() * 8).map(move |b| (text, b)))
         {
             let mut bytes = text.clone().into_bytes();
@@ -329,8 +351,21 @@ mod tests {
     }
 
     #[test]
+    fn a_raised_format_survives_a_power_cut_and_never_falls() {
+        let disk = crate::fs::SimDisk::new();
+        let open = |disk| DataDir::open_or_create(Arc::new(disk), Path::new("d"), Some(IDENTITY));
+        let mut dir = open(disk.clone()).unwrap();
+        assert_eq!(dir.format(), Format::First);
+        dir.require(Format::Second).unwrap();
+        dir.require(Format::First).unwrap();
+        for seed in 0..8 {
+            assert_eq!(open(disk.crash(seed)).unwrap().format(), Format::Second);
+        }
+    }
+
+    #[test]
     fn a_newer_format_is_named() {
-        let text = with_crc("kvd data directory\nformat 2\nsomething new\n".to_owned());
-        assert!(matches!(parse_format(&text), Err(Flaw::Newer(2))));
+        let text = with_crc("kvd data directory\nformat 3\nsomething new\n".to_owned());
+        assert!(matches!(parse_format(&text), Err(Flaw::Newer(3))));
     }
 }

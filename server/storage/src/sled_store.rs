@@ -42,7 +42,7 @@ use self::finder::Finder;
 use self::keys::Name;
 use self::meta::Covered;
 pub use self::opening::{OpenError, is_opening, set_aside};
-pub(crate) use self::opening::{forget_attempts, is_unread};
+pub(crate) use self::opening::{forget_attempts, is_unopened};
 use self::rewrite::Changes;
 pub use self::rewrite::{Copied, Rewrite};
 use self::verify::Proof;

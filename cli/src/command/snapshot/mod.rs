@@ -100,11 +100,11 @@ fn status(global: &Global, path: &Path) -> Result<Outcome, Failure> {
         let needs_hash = file.has_hash() && !is_etcdutl;
         let version =
             if is_etcdutl { Some(file.storage_version()?.unwrap_or_default()) } else { None };
-        Ok((file.check(needs_hash)?, version))
+        Ok((file.check(needs_hash)?, version, file.warnings()))
     });
     drop(progress);
-    let (checked, version) = checked.map_err(|error| unreadable(path, &error))?;
-    Ok(Outcome::printed(Reply::Snapshot { checked, version }.print(global)))
+    let (checked, version, stderr) = checked.map_err(|error| unreadable(path, &error))?;
+    Ok(Outcome { stderr, ..Outcome::printed(Reply::Snapshot { checked, version }.print(global)) })
 }
 
 /// The error for a file that cannot be read or is not a snapshot.

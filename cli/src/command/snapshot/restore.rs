@@ -92,13 +92,14 @@ impl Restore {
         });
         drop(progress);
         let restored = restored.map_err(|error| Failure::error(format!("{error:#}")))?;
-        Ok(Outcome::printed(format!(
+        let printed = Outcome::printed(format!(
             "Restored member {} of cluster {} at revision {} into {}\n",
             restored.member_id,
             restored.cluster_id,
             restored.revision,
             restored.data_dir.display()
-        )))
+        ));
+        Ok(Outcome { stderr: restored.warnings, ..printed })
     }
 
     /// The backup that is wanted, if the argument names a place with backups.

@@ -13,10 +13,10 @@ use crate::command::{
 use crate::ids::{Incarnation, Index, LeaseId, MemberId, RequestId};
 
 /// Version of the proposal format.
-const VERSION: u8 = 1;
+pub(super) const VERSION: u8 = 1;
 
 /// Version of a proposal that starts with a trace.
-const TRACED: u8 = 2;
+pub(super) const TRACED: u8 = 2;
 
 /// Version of a proposal that starts with a limit on its work, and an optional trace.
 const BOUNDED: u8 = 3;
@@ -91,10 +91,7 @@ pub fn trace(proposal: &Bytes) -> Option<Trace> {
 
 /// The name of the encoded command in etcd's metrics; `None` if it can't be decoded. Decodes no more than needed.
 pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
-    let (_head, mut input) = read_head(proposal.clone()).ok()?;
-    input.option(read_request_id).ok()?;
-    input.option(read_actor).ok()?;
-    Some(match input.u8().ok()? {
+    Some(match command_number(proposal)? {
         1 => "Put",
         2 => "DeleteRange",
         3 => "Txn",
@@ -110,6 +107,14 @@ pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
         15 => "Auth",
         _ => return None,
     })
+}
+
+/// The number of the encoded command; `None` if it can't be decoded.
+pub(super) fn command_number(proposal: &Bytes) -> Option<u8> {
+    let (_head, mut input) = read_head(proposal.clone()).ok()?;
+    input.option(read_request_id).ok()?;
+    input.option(read_actor).ok()?;
+    input.u8().ok()
 }
 
 /// Reads the version and the head, and returns a reader for the rest.

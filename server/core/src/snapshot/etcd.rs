@@ -16,10 +16,12 @@ mod import;
 mod log;
 mod message;
 mod records;
+mod release;
 mod replay;
 mod request;
 mod tables;
 mod tail;
+mod v2;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -28,9 +30,11 @@ pub use self::import::{Import, Imported};
 pub use self::log::{Damage, Entry, Log, Record};
 pub use self::message::with_remaining;
 pub use self::records::{Packer, record_key};
+pub use self::release::Release;
 pub use self::replay::Replay;
 pub use self::tables::names_left_out;
 pub use self::tail::Tail;
+pub use self::v2::V2Store;
 
 /// The buckets that etcd expects, in order. It stops if one of them is missing.
 const BUCKETS: [&str; 10] = [

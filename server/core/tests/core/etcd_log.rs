@@ -115,19 +115,30 @@ fn every_flipped_bit_is_found() {
     }
 }
 
-/// A process or the power can end during a write. The disk then has whole sectors of it.
+/// A process or the power can end during a write. The disk then has some sectors of it, or the file's beginning.
 #[test]
 fn a_torn_end_is_cut_off() {
     let log = with_space(LOGS[0]);
     let whole = records(&[&log]).unwrap();
+    let before = |torn: &[u8]| {
+        let mut found = records(&[torn]).unwrap();
+        let is_told = found.pop_if(|last| *last == Record::Torn).is_some();
+        assert!(found.len() < whole.len() && found == whole[..found.len()]);
+        (found.len(), is_told)
+    };
     for end in (512..LOGS[0].len()).step_by(512) {
-        let mut torn = log.clone();
-        torn[end..].fill(0);
-        let found = records(&[&torn]).unwrap();
-        assert!(found.len() < whole.len() && found == whole[..found.len()], "at {end}");
-        let damage = records(&[&torn, &log]).unwrap_err();
-        assert!(damage.offset < end as u64, "only the last segment can be torn: {damage}");
-        assert!(records(&[&torn[..end]]).is_err(), "the file was cut at {end}");
+        let (mut zeros, mut hole) = (log.clone(), log.clone());
+        zeros[end..].fill(0);
+        hole[end..end + 512].fill(0);
+        let (kept, _is_told) = before(&zeros);
+        assert_eq!(before(&log[..end]).0, kept, "the file ends at {end}");
+        assert_eq!(before(&hole), (kept, true), "the sector at {end} is missing");
+        for torn in [&zeros[..], &hole, &log[..end]] {
+            assert!(records(&[torn, &log]).is_err(), "only the last segment can be torn");
+        }
+    }
+    for end in 1..LOGS[0].len() - 8 {
+        before(&log[..end]);
     }
 }
 

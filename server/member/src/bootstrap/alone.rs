@@ -4,11 +4,14 @@
 //! The member appends one entry to its log, as the leader of a new term would, that makes it the only member. Nothing
 //! is removed: every acknowledged write that is here stays, whether or not this member knew that it was committed. If
 //! the process is killed before the entry is durable, nothing has changed; after that, the member is alone.
+//!
+//! The flag acts once, because it may stay in a manifest. The mark for that is written after the entry and before the
+//! member serves: if the process is killed in between, no member can have joined, and acting again does no harm.
 
 use kvd_core::command::Membership;
 use kvd_core::ids::{Index, MemberId};
 use kvd_core::state::State;
-use kvd_storage::datadir::forget_removal;
+use kvd_storage::datadir::{forget_forced, forget_removal, is_removed, note_forced, was_forced};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -18,12 +21,34 @@ use crate::node::agreement::verdict::is_majority;
 use crate::raft;
 
 impl Starting {
+    /// Returns whether `--force-new-cluster` acts at this start. If it does not, refuses a member that was removed.
+    pub(super) async fn read_marks(&self) -> Result<bool, StartError> {
+        let has_flag = self.config.force_new_cluster;
+        let marks = self.on_disk(move |disk| {
+            let was_forced = was_forced(disk)?;
+            if was_forced && !has_flag {
+                forget_forced(disk)?;
+            }
+            std::io::Result::Ok((was_forced, is_removed(disk)?))
+        });
+        let (was_forced, is_removed) = marks.await?;
+        if has_flag && was_forced {
+            tracing::warn!(
+                "--force-new-cluster is ignored: it acts once, and the previous start had it too; remove it, and to \
+                 use it again, start once without it"
+            );
+        }
+        let acts = has_flag && !was_forced;
+        if is_removed && !acts { Err(self.was_removed()) } else { Ok(acts) }
+    }
+
     /// Makes this member the only one. Refuses if it is a majority together with the members that answer: then nothing
     /// was lost, and the cluster would split in two.
     pub(super) async fn go_on_alone(&self, state: &State) -> Result<(), StartError> {
         if state.applied().index == Index(0) && self.log.state().last.is_none() {
             tracing::warn!("--force-new-cluster has no effect on a member without data");
-            return Ok(());
+            // It must not act at the next start either, when this member has the data of the cluster that it joins.
+            return self.on_disk(|disk| note_forced(disk)).await;
         }
         let later = self.newest_membership(state.applied().index).await?;
         let members = later.map_or_else(|| state.membership().1.clone(), |(_since, later)| later);
@@ -45,7 +70,7 @@ impl Starting {
             durable.await.unwrap_or_else(|_closed| Err(std::io::Error::other("it stopped")));
         appended
             .map_err(|error| StartError::Storage(format!("the log cannot be written: {error}")))?;
-        self.on_disk(|disk| forget_removal(disk)).await
+        self.on_disk(|disk| forget_removal(disk).and_then(|()| note_forced(disk))).await
     }
 
     /// Whether a member answers. One that does not may only be paused for a moment, unless its host refuses

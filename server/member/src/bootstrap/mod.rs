@@ -6,6 +6,7 @@
 mod addresses;
 mod alone;
 mod duties;
+mod format;
 mod founding;
 mod join;
 mod log;
@@ -24,7 +25,6 @@ use kvd_core::excess::{Excess, check_name, check_urls};
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId};
 use kvd_core::members::Rules;
 use kvd_core::state::{Options as StateOptions, State};
-use kvd_storage::datadir::is_removed;
 use kvd_storage::fs::Disk;
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::Level;
@@ -96,7 +96,7 @@ pub struct MemberConfig {
     pub founded: ClusterId,
     /// Whether to found a cluster if there is none.
     pub may_found: bool,
-    /// Go on as the only member of the cluster, without the others.
+    /// Go on as the only member of the cluster, without the others, unless the previous start had this setting too.
     pub force_new_cluster: bool,
     /// The peer URLs that this process tells the other members.
     pub peer_urls: Vec<String>,
@@ -189,6 +189,7 @@ pub fn open(config: MemberConfig, world: World) -> Result<Starting, StartError> 
         incarnation: world.incarnation,
     };
     let log = open_log(&world)?;
+    format::follow_log(&world, &log)?;
     let readers = ReaderPool::start(world.threads)?;
     let client_readers = ReaderPool::start(world.threads)?;
     let fence = Fence::new();
@@ -231,10 +232,8 @@ impl Starting {
 
     /// Founds or rejoins the cluster, and returns the running member. `state` is that of the live store; if it cannot
     /// be used, another member's state is fetched.
-    pub async fn start(self, state: State) -> Result<Arc<Node>, StartError> {
-        if !self.config.force_new_cluster && self.on_disk(|disk| is_removed(disk)).await? {
-            return Err(self.was_removed());
-        }
+    pub async fn start(mut self, state: State) -> Result<Arc<Node>, StartError> {
+        self.config.force_new_cluster = self.read_marks().await?;
         let log_is_empty = self.log.state().last.is_none();
         let is_new = log_is_empty && self.world.broken.is_none();
         if log_is_empty {

@@ -21,7 +21,7 @@ use crate::raft::Installer;
 use crate::stores::Stores;
 use crate::threads::ReaderPool;
 
-/// After so many rounds in which no member had a state, a state is tried that is here but was never read.
+/// After so many rounds in which no member had a state, the state is tried that is here but could not be opened.
 const ROUNDS_PATIENT: u32 = 3;
 
 /// After so many rounds in which no member had a state, the log says what would help.

@@ -47,7 +47,7 @@ pub(crate) use self::last_leader::Leadership;
 pub(crate) use self::log_store::LogStore;
 use self::network::{NetworkFactory, Purging};
 pub(crate) use self::offline::{
-    alone, ballot, is_followed, missed_vote, newest_membership, took_part,
+    alone, ballot, format, is_followed, missed_vote, newest_format, newest_membership, took_part,
 };
 pub(crate) use self::server::Incoming;
 pub(crate) use self::settings::RaftConfig;

@@ -1,5 +1,6 @@
 //! Reads and writes a log while consensus does not run: before a member starts.
 
+use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::ids::{Index, LogId, MemberId, Term};
 use kvd_proto::peer::Ballot;
@@ -42,23 +43,51 @@ pub(crate) fn newest_membership(
     log: &RaftLog,
     after: Index,
 ) -> Result<Option<(Index, Membership)>, String> {
+    let mut newest = None;
+    visit(log, after, |entry| {
+        let payload = payload::decode(entry.payload).map_err(|error| error.to_string())?;
+        let membership = payload.membership.as_ref().map(types::membership);
+        newest = membership.map(|found| (entry.log_id.index, found)).or(newest.take());
+        Ok(())
+    })?;
+    Ok(newest)
+}
+
+/// The oldest format of a data directory that has this entry.
+pub(crate) fn format(entry: &LogEntry) -> Format {
+    payload::decode(entry.payload.clone()).map_or(Format::NEWEST, |payload| {
+        payload.proposal.as_ref().map_or(Format::First, Format::of_proposal)
+    })
+}
+
+/// The oldest format that has all entries of the log after an index. Blocks.
+pub(crate) fn newest_format(log: &RaftLog, after: Index) -> Result<Format, String> {
+    let mut newest = Format::First;
+    visit(log, after, |entry| {
+        newest = newest.max(format(&entry));
+        Ok(())
+    })?;
+    Ok(newest)
+}
+
+/// Passes each entry that the log still has after an index to `take`.
+fn visit(
+    log: &RaftLog,
+    after: Index,
+    mut take: impl FnMut(LogEntry) -> Result<(), String>,
+) -> Result<(), String> {
     let state = log.state();
     let purged = state.purged.map_or(Index(0), |purged| purged.index);
     let (mut next, last) =
         (after.max(purged).next(), state.last.map_or(Index(0), |last| last.index));
-    let mut newest = None;
     while next <= last {
         let entries = log.read(next, last.next(), APPEND_BYTES_MAX);
         let entries = entries.map_err(|error| error.to_string())?;
         let end = entries.last().ok_or_else(|| format!("the log misses entry {next}"))?;
         next = end.log_id.index.next();
-        for entry in entries {
-            let payload = payload::decode(entry.payload).map_err(|error| error.to_string())?;
-            let membership = payload.membership.as_ref().map(types::membership);
-            newest = membership.map(|found| (entry.log_id.index, found)).or(newest);
-        }
+        entries.into_iter().try_for_each(&mut take)?;
     }
-    Ok(newest)
+    Ok(())
 }
 
 /// The vote and the entry that make a member the only one of its cluster. The entry comes after all others, in a term

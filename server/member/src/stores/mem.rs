@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use kvd_core::checkpoint::mem::{Fault, MemStore};
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
+use kvd_core::codec::Format;
 use kvd_core::state::State;
 use kvd_storage::datadir::Divergence;
 
@@ -113,6 +114,14 @@ impl Stores for MemStores {
     fn take_back(&self) -> Result<Option<State>, StoreError> {
         // A state that cannot be used is lost here.
         Ok(None)
+    }
+
+    fn format(&self) -> Format {
+        Format::NEWEST
+    }
+
+    fn require(&self, _format: Format) -> Result<(), StoreError> {
+        Ok(())
     }
 
     fn divergence(&self) -> Result<Divergence, StoreError> {

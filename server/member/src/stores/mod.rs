@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
+use kvd_core::codec::Format;
 use kvd_core::state::State;
 use kvd_storage::datadir::Divergence;
 
@@ -29,9 +30,15 @@ pub trait Stores: Send + Sync {
     /// free.
     fn renew(&self, needed_bytes: u64, turn: Turn) -> Result<Box<dyn Renewal>, StoreError>;
 
-    /// Opens the state that was set aside only because no attempt to open it ever ended, if there is one, and makes it
+    /// Tries again to open the state that was set aside because it could not be opened, if there is one, and makes it
     /// the live one. For a member when no other member has a state.
     fn take_back(&self) -> Result<Option<State>, StoreError>;
+
+    /// The format of the data directory.
+    fn format(&self) -> Format;
+
+    /// Raises that format durably, unless it is already this one or newer.
+    fn require(&self, format: Format) -> Result<(), StoreError>;
 
     /// The notes about states that differed from the majority's. While a difference is noted, the live store is not
     /// used.

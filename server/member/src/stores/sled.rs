@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
+use kvd_core::codec::Format;
 use kvd_core::outcome::Fatal;
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDir, Divergence};
@@ -73,6 +74,8 @@ fn open_live(
     let at = |error| OpenError::Io { dir: root.clone(), error: io::Error::other(error) };
     if let Some(path) = data_dir.state() {
         let live = open_state(&path, disk, syncs)?;
+        // Release a91b04f stored users under the first format.
+        data_dir.require(Format::of_state(&live.1.view())).map_err(at)?;
         // Removes what the process had begun to build when it died.
         data_dir.remove_stale().map_err(at)?;
         return Ok(live);
@@ -194,16 +197,28 @@ impl Stores for SledStores {
 
     fn take_back(&self) -> Result<Option<State>, StoreError> {
         let mut data_dir = self.shared.data_dir();
+        let Some(before) = data_dir.state() else { return Ok(None) };
         let Some(path) = data_dir.take_back().map_err(failed)? else { return Ok(None) };
-        tracing::warn!(
-            ?path,
-            "no member has a state to give: trying this member's own, which was never read"
-        );
-        let (home, state) =
-            open_state(&path, &self.shared.disk, &self.shared.syncs).map_err(failed)?;
+        tracing::warn!(?path, "no member has a state to give: trying the one that was set aside");
+        let (home, state) = match open_state(&path, &self.shared.disk, &self.shared.syncs) {
+            Err(OpenError::Broken { reason }) => {
+                tracing::warn!(%reason, "the state that was set aside is broken");
+                return data_dir.put_back(&before).map(|()| None).map_err(failed);
+            }
+            opened => opened.map_err(failed)?,
+        };
+        data_dir.require(Format::of_state(&state.view())).map_err(failed)?;
         let empty = std::mem::replace(&mut *self.shared.live(), home);
         empty.folder().leave();
         Ok(Some(state))
+    }
+
+    fn format(&self) -> Format {
+        self.shared.data_dir().format()
+    }
+
+    fn require(&self, format: Format) -> Result<(), StoreError> {
+        self.shared.data_dir().require(format).map_err(failed)
     }
 
     fn divergence(&self) -> Result<Divergence, StoreError> {
@@ -226,6 +241,7 @@ impl NewStore for New {
     }
 
     fn put_row(&mut self, table: Table, id: Bytes, row: Bytes) -> Result<(), StoreError> {
+        self.place.shared.data_dir().require(Format::of_rows(table)).map_err(failed)?;
         self.receiver.put_row(table, &id, &row)
     }
 

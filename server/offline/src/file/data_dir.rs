@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kvd_core::codec::DecodeError;
 use kvd_core::snapshot::etcd::{Damage, Imported, Log, Record, Replay, Tail};
 
+use super::notes::{self, Notes};
 use super::overlay::Overlay;
 use super::{FileError, READ_BYTES};
 
@@ -15,6 +16,8 @@ use super::{FileError, READ_BYTES};
 pub(super) struct DataDir {
     root: PathBuf,
     database: File,
+    /// The parts that the last replay left out.
+    pub(super) warnings: Vec<String>,
 }
 
 /// A position in the log.
@@ -29,7 +32,7 @@ impl DataDir {
     pub(super) fn open(root: &Path) -> Result<Self, FileError> {
         let database = File::open(root.join("member/snap/db"))?;
         database.try_lock_shared()?;
-        Ok(Self { root: root.to_owned(), database })
+        Ok(Self { root: root.to_owned(), database, warnings: Vec::new() })
     }
 
     /// Another handle of the database.
@@ -39,18 +42,22 @@ impl DataDir {
 
     /// Applies the requests that the log has and the database lacks; `None` if there are none. Checks the whole log
     /// first.
-    pub(super) fn replay(&self, state: &Imported) -> Result<Option<Replay>, FileError> {
+    pub(super) fn replay(&mut self, state: &Imported) -> Result<Option<Replay>, FileError> {
         let segments = segments(&self.root.join("member/wal"))?;
         let mut tail = Tail::after(state.meta.applied.index);
+        let mut notes = Notes::open(&self.root)?;
         let end = read(&segments, |record, place| {
+            notes.take(&record);
             tail.take(&record).map_err(|error| place.damaged(error))
         })?;
         tail.check().map_err(|error| end.damaged(error))?;
+        self.warnings = notes.warnings();
         if !tail.has_requests() {
             return Ok(None);
         }
         let overlay = Overlay::new(self.database()?, state.clone())?;
-        let mut replay = Replay::new(Arc::new(overlay), state.version)?;
+        let mut replay =
+            Replay::new(Arc::new(overlay), state.version)?.written_by(notes::release(&self.root)?);
         read(&segments, |record, _place| match record {
             Record::Entry(entry) if tail.has(&entry) => Ok(replay.apply(entry)?),
             _ => Ok(()),

@@ -1,5 +1,5 @@
-//! States that are not in use. Broken states are kept for examination. States that could never be read are kept in case
-//! no other member has a state to send.
+//! States that are not in use. They are kept for examination. Those that could not be opened are also kept in case no
+//! other member has a state to send.
 
 use std::fs;
 use std::io;
@@ -32,12 +32,12 @@ impl DataDir {
         Ok(Some(aside))
     }
 
-    /// Makes the set-aside state live again if it was set aside only because no attempt to open it ended. Returns its
-    /// path. The attempts are counted from zero again, because killed processes may be the machine's fault, not the
-    /// state's.
+    /// Makes the set-aside state live again if it was set aside because it could not be opened. Returns its path. The
+    /// fault may not be the state's: a machine kills processes that lack memory, and an older release takes newer rows
+    /// for damage. So the attempts are counted from zero again.
     pub fn take_back(&mut self) -> Result<Option<PathBuf>, DataDirError> {
         let mut names = self.names()?;
-        names.retain(|name| is_aside(name) && sled_store::is_unread(&self.member_path(name)));
+        names.retain(|name| is_aside(name) && sled_store::is_unopened(&self.member_path(name)));
         let Some(name) = names.into_iter().max_by_key(|name| number_of(name)) else {
             return Ok(None);
         };
@@ -49,6 +49,13 @@ impl DataDir {
         self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
         sled_store::forget_attempts(&path).map_err(|error| self.io_error(error))?;
         Ok(Some(path))
+    }
+
+    /// Undoes [`DataDir::take_back`] for a state that is broken indeed. `before` is the path of the state that was live.
+    pub fn put_back(&mut self, before: &Path) -> Result<(), DataDirError> {
+        self.set_aside()?;
+        let number = before.file_name().and_then(|name| number_of(name.to_str()?));
+        number.map_or(Ok(()), |number| self.switch(number))
     }
 
     fn member_path(&self, name: &str) -> PathBuf {

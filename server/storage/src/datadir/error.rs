@@ -3,9 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kvd_core::codec::Format;
 use kvd_core::ids::ClusterId;
 
-use super::{BESIDE, FORMAT_VERSION, Identity, LOCK};
+use super::{BESIDE, Identity, LOCK};
 
 /// Why a data directory cannot be used. Each message says what is wrong and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -34,8 +35,8 @@ pub enum DataDirError {
     },
     /// A newer program wrote it.
     #[error(
-        "{} has data format {found}, but this program reads up to {FORMAT_VERSION}; use a newer kvd",
-        root.display()
+        "{} has data format {found}, but this program reads up to {}; use a newer kvd",
+        root.display(), Format::NEWEST as u32
     )]
     NewerFormat {
         /// The data directory.

@@ -1,4 +1,4 @@
-//! Short text files. They are read as a whole, and replaced atomically and durably. Errors name the folder they belong
+//! Short text files, and empty ones that serve as marks. They are read as a whole, and replaced atomically and durably. Errors name the folder they belong
 //! to.
 
 use std::io;
@@ -47,6 +47,33 @@ pub(super) fn replace_text(
         disk.sync_dir(path.parent().unwrap_or(Path::new("")))
     };
     replace().map_err(|error| io_error(folder, error))
+}
+
+/// Whether a mark exists.
+pub(super) fn has_mark(disk: &dyn Disk, mark: &str) -> io::Result<bool> {
+    match disk.open(Path::new(mark), OpenMode::Read) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Creates a mark in the member's folder, durably.
+pub(super) fn set_mark(disk: &dyn Disk, mark: &str) -> io::Result<()> {
+    make_member_folder(disk)?;
+    match disk.open(Path::new(mark), OpenMode::Create) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    disk.sync_dir(Path::new(MEMBER))
+}
+
+/// Removes a mark from the member's folder, durably.
+pub(super) fn remove_mark(disk: &dyn Disk, mark: &str) -> io::Result<()> {
+    match disk.remove_file(Path::new(mark)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| disk.sync_dir(Path::new(MEMBER))),
+    }
 }
 
 /// Creates the member's folder durably, if it is missing: a note in a folder that a power cut removes is lost.

@@ -60,13 +60,18 @@ impl DataDir {
         let format = folder.join(FORMAT);
         match read_text(&*self.disk, &shown, &format)? {
             Some(text) => {
-                let found = parse_format(&text).map_err(|flaw| flaw.found_in(&shown))?;
+                let (found, _format) = parse_format(&text).map_err(|flaw| flaw.found_in(&shown))?;
                 if found != identity {
                     let (root, log) = (root(), log());
                     return Err(DataDirError::LogForeign { root, log, owner: identity, found });
                 }
             }
-            None => match replace_text(&*self.disk, &shown, &format, &format_text(&identity)) {
+            None => match replace_text(
+                &*self.disk,
+                &shown,
+                &format,
+                &format_text(&identity, self.format),
+            ) {
                 // A member must start even on a full device. The folder inside the data directory needs the copy of
                 // FORMAT only when it is moved.
                 Err(DataDirError::Io { error, .. })
@@ -87,7 +92,7 @@ impl DataDir {
         }
         let Ok(lock) = self.disk.lock(&folder.join(LOCK)) else { return Ok(FoundLog::NotOurs) };
         let text = read_text(&*self.disk, folder, &folder.join(FORMAT))?;
-        let owner = text.and_then(|text| parse_format(&text).ok());
+        let owner = text.and_then(|text| parse_format(&text).ok()).map(|(owner, _)| owner);
         let is_own = owner.is_none() || owner == self.identity;
         Ok(if is_own { FoundLog::Own(lock) } else { FoundLog::NotOurs })
     }

@@ -2,40 +2,31 @@
 //! the other members, and they may be absent when it starts again.
 
 use std::io;
-use std::path::Path;
 
-use super::{MEMBER, REMOVED, make_member_folder};
-use crate::fs::{Disk, OpenMode};
+use super::REMOVED;
+use super::files::{has_mark, remove_mark, set_mark};
+use crate::fs::Disk;
 
 /// Whether the directory's member is known to have been removed.
 pub fn is_removed(disk: &dyn Disk) -> io::Result<bool> {
-    match disk.open(Path::new(REMOVED), OpenMode::Read) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
+    has_mark(disk, REMOVED)
 }
 
-/// Writes the mark durably. The file needs no content.
+/// Writes the mark durably.
 pub fn note_removed(disk: &dyn Disk) -> io::Result<()> {
-    make_member_folder(disk)?;
-    match disk.open(Path::new(REMOVED), OpenMode::Create) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
-    disk.sync_dir(Path::new(MEMBER))
+    set_mark(disk, REMOVED)
 }
 
 /// Removes the mark, because the member continues as the only one of its cluster.
 pub fn forget_removal(disk: &dyn Disk) -> io::Result<()> {
-    match disk.remove_file(Path::new(REMOVED)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| disk.sync_dir(Path::new(MEMBER))),
-    }
+    remove_mark(disk, REMOVED)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use super::super::MEMBER;
     use super::*;
     use crate::fs::SimDisk;
 

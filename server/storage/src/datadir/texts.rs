@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use kvd_core::codec::{with_crc, without_crc};
+use kvd_core::codec::{Format, with_crc, without_crc};
 use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 
-use super::{DataDirError, FORMAT_VERSION, Identity};
+use super::{DataDirError, Identity};
 
 /// The hash function of the state hashes. It is recorded because members of different versions compare these hashes.
 const HASH: &str = "xxh3-64";
@@ -26,15 +26,16 @@ impl Flaw {
     }
 }
 
-pub(super) fn format_text(identity: &Identity) -> String {
+pub(super) fn format_text(identity: &Identity, format: Format) -> String {
+    let version = format as u32;
     let Identity { cluster, member, incarnation } = identity;
     with_crc(format!(
-        "kvd data directory\nformat {FORMAT_VERSION}\ncluster {cluster}\nmember {member}\n\
+        "kvd data directory\nformat {version}\ncluster {cluster}\nmember {member}\n\
          incarnation {incarnation}\nhash {HASH}\n"
     ))
 }
 
-pub(super) fn parse_format(text: &str) -> Result<Identity, Flaw> {
+pub(super) fn parse_format(text: &str) -> Result<(Identity, Format), Flaw> {
     let damaged = |what: &str| Flaw::Damaged(format!("FORMAT {what}"));
     let body = without_crc(text).ok_or_else(|| damaged("has a wrong checksum"))?;
     let mut lines = body.lines();
@@ -46,9 +47,7 @@ pub(super) fn parse_format(text: &str) -> Result<Identity, Flaw> {
         line.ok_or_else(|| damaged(&format!("lacks {name}")))
     };
     let version = field("format")?.parse().map_err(|_| damaged("has no version"))?;
-    if version > FORMAT_VERSION {
-        return Err(Flaw::Newer(version));
-    }
+    let format = Format::from_number(version).ok_or(Flaw::Newer(version))?;
     let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("has a bad id"));
     let identity = Identity {
         cluster: ClusterId(hex(field("cluster")?)?),
@@ -58,7 +57,7 @@ pub(super) fn parse_format(text: &str) -> Result<Identity, Flaw> {
     if field("hash")? != HASH {
         return Err(damaged("names an unknown hash function"));
     }
-    Ok(identity)
+    Ok((identity, format))
 }
 
 pub(super) fn current_text(number: u64) -> String {

@@ -238,9 +238,12 @@ impl Flusher {
         let begun = Instant::now();
         let (work, committed, since) = self.take_work(self.room().unwrap_or(0), idle);
         written.entries.reserve(work.len());
+        let announced = self.announce(&work);
         for work in work {
             self.encode(work, &mut frame, written);
         }
+        // Checked only now that `written` has the callers who must learn of a failure.
+        announced.map_err(|source| failed("prepare an entry in", &self.folder.path, source))?;
         if let Some(committed) = committed {
             self.written.committed = committed;
             Record::Committed(committed).write(&mut frame);
@@ -259,6 +262,15 @@ impl Flusher {
             hook(&FrameTimes { queued, write, sync, bytes: length, last: self.written.last });
         }
         Ok(true)
+    }
+
+    /// Passes the entries among this work to the hook of [`super::RaftLog::before_entry`].
+    fn announce(&self, work: &[Work]) -> io::Result<()> {
+        let Some(hook) = self.shared.hooks().entry.clone() else { return Ok(()) };
+        work.iter().try_for_each(|work| match work {
+            Work::Entry { entry, .. } => hook(entry),
+            _ => Ok(()),
+        })
     }
 
     /// Writes a frame into the active segment, durably, and tells the waiting callers. Returns how long the device
@@ -395,6 +407,16 @@ mod tests {
 
     fn drive(flusher: &mut Flusher) {
         while flusher.step().unwrap() == Step::Worked {}
+    }
+
+    #[test]
+    fn an_entry_is_written_only_after_its_hook() {
+        let disk = SimDisk::new();
+        let (log, mut flusher) = open(&disk);
+        log.before_entry(Box::new(|_entry| Err(io::Error::other("no"))));
+        let told = append(&log, 1);
+        assert!(flusher.step().is_err() && told.try_recv().unwrap().is_err());
+        assert_eq!(open(&disk.crash(1)).0.state().last, None);
     }
 
     /// File systems that copy on write may lack room to overwrite data, although the file has its length.

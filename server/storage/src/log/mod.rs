@@ -96,6 +96,9 @@ pub struct FrameTimes {
 /// Called after each frame.
 type OnFrame = dyn Fn(&FrameTimes) + Send + Sync;
 
+/// Called before an entry is written.
+type BeforeEntry = dyn Fn(&LogEntry) -> io::Result<()> + Send + Sync;
+
 /// Called when the disk is full. Returns whether there is room now.
 type MakeRoom = dyn Fn(u64) -> bool + Send + Sync;
 
@@ -234,6 +237,12 @@ impl RaftLog {
         self.shared.hooks().frame = Some(Arc::from(hook));
     }
 
+    /// Calls `hook` on the flusher's thread before each entry is written. If it fails, the entry is not written and the
+    /// log stops. Replaces an earlier hook.
+    pub fn before_entry(&self, hook: Box<BeforeEntry>) {
+        self.shared.hooks().entry = Some(Arc::from(hook));
+    }
+
     /// Sets the function that is called when the disk has no room to overwrite this many bytes. It returns whether
     /// there is room now.
     pub fn on_full(&self, make_room: Box<MakeRoom>) {
@@ -305,6 +314,7 @@ struct Shared {
 #[derive(Default)]
 struct Hooks {
     durable: Option<Arc<dyn Fn(LogId) + Send + Sync>>,
+    entry: Option<Arc<BeforeEntry>>,
     frame: Option<Arc<OnFrame>>,
     full: Option<Arc<MakeRoom>>,
     waker: Option<Arc<dyn Fn() + Send + Sync>>,

@@ -94,9 +94,9 @@ pub fn set_aside(dir: &Path) -> io::Result<PathBuf> {
     Err(io::Error::new(io::ErrorKind::AlreadyExists, "a thousand broken directories already"))
 }
 
-/// Whether a directory counts as broken only because no attempt to open it ended.
-pub(crate) fn is_unread(dir: &Path) -> bool {
-    attempts(dir).is_ok_and(|attempts| attempts >= ATTEMPTS_MAX)
+/// Whether the last attempt to open a directory found it broken, or never ended.
+pub(crate) fn is_unopened(dir: &Path) -> bool {
+    attempts(dir).is_ok_and(|attempts| attempts > 0)
 }
 
 /// Resets the number of attempts, durably.

@@ -156,7 +156,11 @@ fn a_state_that_was_never_read_is_taken_back() {
     let mut dir = open(root, Some(identity(1, 1))).unwrap();
     let path = live_state(&mut dir, true);
     dir.set_aside().unwrap().unwrap();
-    assert_eq!(dir.take_back().unwrap(), None, "this one is known to be broken");
+    assert_eq!(
+        dir.take_back().unwrap(),
+        None,
+        "this one could be opened, so it differed from the majority's"
+    );
     dir.switch(1).unwrap();
     fs::rename(root.join("member/state-1.broken-1"), &path).unwrap();
     fs::write(path.join("OPENING"), "5\n").unwrap();

@@ -6,8 +6,12 @@
 //!   record   type, checksum over the data of all records so far, data: a message of protobuf
 //! ```
 //!
-//! etcd's process or the power can end during a write. Then the last frame stops at the end of a disk sector, and only
-//! zeros follow: the log ends before that frame. Everything else that cannot be read is damage.
+//! etcd's process or the power can end during a write. The last segment then ends within a frame, or some sectors of
+//! that write still hold zeros, in any order. The log ends before the first such frame, as it does for etcd. Everything
+//! else that cannot be read is damage.
+
+use std::iter;
+use std::mem::replace;
 
 use bytes::{Bytes, BytesMut};
 
@@ -61,6 +65,8 @@ pub enum Record {
     Snapshot(Index),
     /// Data about the member.
     Metadata,
+    /// The log ends here with an incomplete write.
+    Torn,
 }
 
 /// An entry of the log.
@@ -86,8 +92,10 @@ pub struct Log {
     /// Where the bytes in `buffer` begin in the segment.
     offset: u64,
     buffer: BytesMut,
-    /// Only zeros may follow in this segment.
-    has_ended: bool,
+    /// Set after the segment's last record. Only zeros may follow up to this offset; after it, parts of a torn write.
+    zeros_until: Option<u64>,
+    /// Whether [`Record::Torn`] was returned.
+    is_torn: bool,
 }
 
 impl Log {
@@ -110,32 +118,33 @@ impl Log {
 
     /// The next record; `None` until more bytes arrive, and at the end of the segment.
     pub fn next_record(&mut self) -> Result<Option<Record>, Damage> {
-        if !self.has_ended {
-            match self.frame() {
-                Ok(Some(record)) => return Ok(Some(record)),
-                Ok(None) if !self.has_ended => return Ok(None),
-                Ok(None) => {}
-                Err(error) => return Err(Damage { offset: self.offset, error }),
+        if self.zeros_until.is_none() {
+            let record = self.frame().map_err(|error| Damage { offset: self.offset, error })?;
+            if record.is_some() {
+                return Ok(record);
             }
         }
-        if let Some(position) = self.buffer.iter().position(|byte| *byte != 0) {
+        let Some(zeros_until) = self.zeros_until else { return Ok(None) };
+        let written = self.buffer.iter().position(|byte| *byte != 0);
+        let written = written.map(|position| self.offset + position as u64);
+        if let Some(offset) = written.filter(|offset| *offset < zeros_until || !self.is_last) {
             let error = DecodeError::Contradiction("something follows after the log's end");
-            return Err(Damage { offset: self.offset + position as u64, error });
+            return Err(Damage { offset, error });
         }
         self.offset += self.buffer.len() as u64;
         self.buffer.clear();
-        Ok(None)
+        Ok((written.is_some() && !replace(&mut self.is_torn, true)).then_some(Record::Torn))
     }
 
     fn frame(&mut self) -> Result<Option<Record>, DecodeError> {
         let rest = self.size.saturating_sub(self.offset);
         let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>() else {
-            self.has_ended = self.buffer.len() as u64 >= rest;
+            self.zeros_until = (self.buffer.len() as u64 >= rest).then_some(self.offset);
             return Ok(None);
         };
         let head = u64::from_le_bytes(*head);
         if head == 0 {
-            self.has_ended = true;
+            self.zeros_until = Some(sector_end(self.offset));
             return Ok(None);
         }
         let (length, padding) = (head & LENGTH, (head & LENGTH).wrapping_neg() % 8);
@@ -144,28 +153,37 @@ impl Log {
             return Err(DecodeError::Contradiction("no record has this length"));
         }
         let frame = HEAD_BYTES as u64 + length + padding;
-        if frame > rest {
-            return Err(DecodeError::Short);
-        }
-        let [length, frame] = [length, frame].map(|bytes| usize::try_from(bytes).expect("checked"));
-        if self.buffer.len() < frame {
-            return Ok(None);
-        }
-        let padding = &self.buffer[HEAD_BYTES + length..frame];
-        if padding.iter().any(|byte| *byte != 0) {
-            return Err(DecodeError::Contradiction("a record's padding is not empty"));
-        }
-        let bytes = Bytes::copy_from_slice(&self.buffer[HEAD_BYTES..HEAD_BYTES + length]);
-        let record = match self.record(bytes.clone()) {
-            Err(_) if self.is_last && is_torn(self.offset + HEAD_BYTES as u64, &bytes) => {
-                self.has_ended = true;
-                None
-            }
-            record => Some(record?),
+        let present = usize::try_from(frame.min(rest)).expect("checked");
+        let Some(body) = self.buffer.get(HEAD_BYTES..present) else { return Ok(None) };
+        let body = Bytes::copy_from_slice(body);
+        let length = usize::try_from(length).expect("checked");
+        let record = if frame > rest {
+            Err(DecodeError::Short)
+        } else if body[length..].iter().any(|byte| *byte != 0) {
+            Err(DecodeError::Contradiction("a record's padding is not empty"))
+        } else {
+            self.record(body.slice(..length))
         };
-        let _read = self.buffer.split_to(frame);
-        self.offset += frame as u64;
-        Ok(record)
+        let record = record.or_else(|error| self.tear(&body, length, frame > rest).ok_or(error))?;
+        let _read = self.buffer.split_to(present);
+        self.offset += present as u64;
+        Ok(Some(record))
+    }
+
+    /// Ends the log if the unreadable record in the next frame was torn. `length` is the record's, according to the
+    /// frame; `is_cut` says that the file ends within the frame.
+    fn tear(&mut self, body: &[u8], length: usize, is_cut: bool) -> Option<Record> {
+        let begin = self.offset + HEAD_BYTES as u64;
+        let hole = first_hole(begin, body);
+        let written = hole.or(is_cut.then_some(body.len()))?;
+        // If the record itself has another length, the frame is damaged, and the zeros can be the space after the log.
+        let is_other = own_length(&body[..written]).is_some_and(|own| own != length as u64);
+        if !self.is_last || is_other {
+            return None;
+        }
+        self.zeros_until = Some(sector_end(begin + written as u64));
+        self.is_torn = true;
+        Some(Record::Torn)
     }
 
     fn record(&mut self, record: Bytes) -> Result<Record, DecodeError> {
@@ -200,30 +218,32 @@ impl Log {
     }
 }
 
-/// Whether the disk has only the first sectors of this record, which begins at `offset`.
-///
-/// This is not so if the record itself says that it is shorter than its frame: then its frame is damaged, and what looks
-/// like a part that is missing can be the space after the log.
-fn is_torn(offset: u64, record: &[u8]) -> bool {
-    let before = usize::try_from(offset % SECTOR_BYTES as u64).expect("a sector is small");
-    let written = record.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let written = (before + written).next_multiple_of(SECTOR_BYTES) - before;
-    if written >= record.len() {
-        return false;
+/// The end of the sector that has the byte at `offset`.
+fn sector_end(offset: u64) -> u64 {
+    (offset + 1).next_multiple_of(SECTOR_BYTES as u64)
+}
+
+/// The position of the first sector's share of these bytes that has only zeros. They begin at `offset` of the file.
+fn first_hole(offset: u64, bytes: &[u8]) -> Option<usize> {
+    let first = usize::try_from(sector_end(offset) - offset).expect("a sector is small");
+    let begins = iter::once(0).chain((first..bytes.len()).step_by(SECTOR_BYTES));
+    let ends = (first..).step_by(SECTOR_BYTES).map(|end| end.min(bytes.len()));
+    let is_hole = |(begin, end): &(usize, usize)| bytes[*begin..*end].iter().all(|byte| *byte == 0);
+    begins.zip(ends).find(is_hole).map(|(begin, _end)| begin)
+}
+
+/// The length of a record according to its own first fields, if these bytes have them.
+fn own_length(begin: &[u8]) -> Option<u64> {
+    let mut fields = Reader::new(begin);
+    for tag in [1 << 3, 2 << 3] {
+        (fields.u8().ok()? == tag).then(|| fields.u64().ok())??;
     }
-    let mut begin = Reader::new(Bytes::copy_from_slice(&record[..written]));
-    let mut length = || -> Result<(bool, u64), DecodeError> {
-        let (kind_tag, _kind) = (begin.u64()?, begin.u64()?);
-        let (checksum_tag, _checksum) = (begin.u64()?, begin.u64()?);
-        let (data_tag, data) = (begin.u64()?, begin.u64()?);
-        let has_tags = [kind_tag, checksum_tag, data_tag] == [1 << 3, 2 << 3, 3 << 3 | 2];
-        Ok((has_tags, data.saturating_add((written - begin.remaining()) as u64)))
-    };
-    match length() {
-        Ok((has_tags, length)) => has_tags && length == record.len() as u64,
-        // The missing part begins before the data.
-        Err(_) => written == 0 || record[0] == 1 << 3,
+    let without_data = begin.len() - fields.remaining();
+    if fields.u8().ok()? != 3 << 3 | 2 {
+        return Some(without_data as u64);
     }
+    let data = fields.u64().ok()?;
+    Some(data.saturating_add((begin.len() - fields.remaining()) as u64))
 }
 
 fn decode_entry(entry: Bytes) -> Result<Entry, DecodeError> {

@@ -1,29 +1,25 @@
 //! Applies the entries of etcd's log to the state that its database has.
 //!
 //! Each request becomes a command of our own. Only the decision about users' rights is made here, because it must be
-//! the one that etcd made: a write that etcd acknowledged is never refused now.
+//! the one that etcd made: a write that etcd acknowledged is never refused now. If that decision
+//! cannot be known, the replay stops.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::log::Entry;
+use super::release::{Checks, Release};
 use super::request::{self, Request};
 use crate::auth::{Need, of_command};
 use crate::checkpoint::CheckpointStore;
-use crate::codec::{self, DecodeError, counter};
-use crate::command::{self, Actor, ClusterVersion, Command, Proposal, Put, Txn, TxnOp};
-use crate::ids::{LeaseId, LogId, MemberId};
+use crate::codec::{self, counter};
+use crate::command::{self, Actor, ClusterVersion, Command, Proposal};
+use crate::ids::{LogId, MemberId};
 use crate::mvcc::history::store_failed;
 use crate::outcome::Fatal;
 use crate::range::KeyRange;
 use crate::snapshot::Capture;
 use crate::state::{Options, State};
 use crate::view::View;
-
-/// Major and minor version of the first release that checks the rights that nested transactions, and leases and `prev_kv`
-/// in transactions need.
-const CHECKS_WHOLE_TXNS: (u32, u32) = (3, 6);
 
 /// Bytes of changes after which they move from memory to the store.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
@@ -34,6 +30,8 @@ pub struct Replay {
     state: State,
     /// The old cluster's version, from which the rules about rights follow.
     version: Option<ClusterVersion>,
+    /// The release that wrote the log, if the operator has named it.
+    release: Option<Release>,
 }
 
 impl Replay {
@@ -43,7 +41,13 @@ impl Replay {
         version: Option<ClusterVersion>,
     ) -> Result<Self, Fatal> {
         let state = State::open(Arc::clone(&store), Options::DEFAULT)?;
-        Ok(Self { store, state, version })
+        Ok(Self { store, state, version, release: None })
+    }
+
+    /// Decides as this release does where the patch releases of the cluster's version disagree.
+    #[must_use]
+    pub fn written_by(self, release: Option<Release>) -> Self {
+        Self { release, ..self }
     }
 
     /// Applies the next entry. Ignores an entry that was applied before.
@@ -59,14 +63,21 @@ impl Replay {
                 reason: format!("it does not follow {before}"),
             });
         }
-        let command = match entry.request {
-            Some(request) => self
-                .command(request)
-                .map_err(|error| Fatal::Entry { at: log_id, reason: error.to_string() })?,
-            None => None,
-        };
+        let request = entry.request.map(request::decode).transpose();
+        let request =
+            request.map_err(|error| Fatal::Entry { at: log_id, reason: error.to_string() })?;
+        let revision = self.state.view().revision();
+        let dispute = request.as_ref().and_then(|request| self.dispute(request));
+        let command = request.and_then(|request| self.command(request));
         let proposal = command.map(|command| codec::encode_proposal(&Proposal::internal(command)));
-        self.follow(&command::Entry { log_id, proposal, membership: None })
+        self.follow(&command::Entry { log_id, proposal, membership: None })?;
+        match dispute {
+            // A transaction that writes nothing gives the same state either way.
+            Some(reason) if self.state.view().revision() != revision => {
+                Err(Fatal::Entry { at: log_id, reason })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Applies the next entry of a log of ours.
@@ -96,19 +107,38 @@ impl Replay {
         self.state.capture()
     }
 
+    /// Explains the problem if some releases that may have written the log permit the request, and others refuse it.
+    fn dispute(&self, Request { actor, command }: &Request) -> Option<String> {
+        let (view, command) = (self.state.view(), command.as_ref()?);
+        let is_disputed = self.release.is_none()
+            && !permits(&view, actor, command, Checks::Whole)
+            && permits(&view, actor, command, self.checks());
+        is_disputed.then(|| {
+            format!(
+                "the patch releases of etcd disagree about this transaction of the user {:?}: those from 3.5.28 and \
+                 3.6.9 on check more permissions and may have refused it, earlier ones applied it, and the log does \
+                 not say; write the version of the etcd that ran here, such as 3.5.21, into a file named {} in its \
+                 data directory, and try again",
+                actor.user,
+                Release::FILE
+            )
+        })
+    }
+
+    /// The checks of the release that wrote the log; the fewest possible ones if it is unknown.
+    fn checks(&self) -> Checks {
+        self.release.map_or(Checks::least(self.version), Release::checks)
+    }
+
     /// The command of a request; `None` if it changes nothing, or if etcd refuses it.
-    fn command(&mut self, request: Bytes) -> Result<Option<Command>, DecodeError> {
-        let Request { actor, command } = request::decode(request)?;
+    fn command(&mut self, Request { actor, command }: Request) -> Option<Command> {
         let view = self.state.view();
-        let Some(mut command) = command.filter(|command| self.permits(&view, &actor, command))
-        else {
-            return Ok(None);
-        };
+        let mut command = command.filter(|it| permits(&view, &actor, it, self.checks()))?;
         match &mut command {
             // The new cluster has a version of its own.
             Command::ClusterVersion(version) => {
                 self.version = Some(*version);
-                return Ok(None);
+                return None;
             }
             Command::LeaseRemaining(remaining) => {
                 for lease in &mut remaining.leases {
@@ -118,44 +148,26 @@ impl Replay {
             }
             _ => {}
         }
-        Ok(Some(command))
-    }
-
-    /// Whether etcd lets the user do this. It asks for fewer rights than we do.
-    fn permits(&self, view: &View, actor: &Actor, command: &Command) -> bool {
-        let permits = |needs: &[Need]| view.auth().permits(actor, needs).is_ok();
-        let keys_of = |id| view.lease(id).map_or_else(Vec::new, |lease| lease.keys);
-        let version = self.version.map(|version| (version.major, version.minor));
-        match command {
-            Command::Txn(txn) if version < Some(CHECKS_WHOLE_TXNS) => {
-                permits(&of_command(&Command::Txn(outermost(txn)), &keys_of))
-            }
-            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Auth(_) => {
-                permits(&of_command(command, &keys_of))
-            }
-            Command::LeaseRevoke(revoke) => {
-                let write = |key| Need::Write(KeyRange::Key(key));
-                let needs: Vec<Need> = keys_of(revoke.id).into_iter().map(write).collect();
-                permits(&[Need::Root]) || permits(&needs)
-            }
-            _ => true,
-        }
+        Some(command)
     }
 }
 
-/// The part of a transaction for which etcd 3.5 checks rights.
-fn outermost(txn: &Txn) -> Txn {
-    let part = |op: &TxnOp| match op {
-        TxnOp::Txn(_) => None,
-        TxnOp::Put(put) => {
-            Some(TxnOp::Put(Put { lease: LeaseId(0), prev_kv: false, ..put.clone() }))
+/// Whether an etcd with these checks lets the user do this. It asks for fewer rights than we do.
+fn permits(view: &View, actor: &Actor, command: &Command, checks: Checks) -> bool {
+    let permits = |needs: &[Need]| view.auth().permits(actor, needs).is_ok();
+    let keys_of = |id| view.lease(id).map_or_else(Vec::new, |lease| lease.keys);
+    match command {
+        _ if !view.auth().enabled => true,
+        Command::Txn(txn) => permits(&of_command(&Command::Txn(checks.part_of(txn)), &keys_of)),
+        Command::Put(_) | Command::DeleteRange(_) | Command::Auth(_) => {
+            permits(&of_command(command, &keys_of))
         }
-        TxnOp::Range(_) | TxnOp::DeleteRange(_) => Some(op.clone()),
-    };
-    Txn {
-        compares: txn.compares.clone(),
-        success: txn.success.iter().filter_map(part).collect(),
-        failure: txn.failure.iter().filter_map(part).collect(),
+        Command::LeaseRevoke(revoke) => {
+            let write = |key| Need::Write(KeyRange::Key(key));
+            let needs: Vec<Need> = keys_of(revoke.id).into_iter().map(write).collect();
+            permits(&[Need::Root]) || permits(&needs)
+        }
+        _ => true,
     }
 }
 
@@ -164,7 +176,7 @@ mod tests {
     use super::super::message::Message;
     use super::*;
     use crate::checkpoint::mem::MemStore;
-    use crate::ids::{Index, Term};
+    use crate::ids::{Index, LeaseId, Term};
 
     /// A log whose requests have this user and this revision of users and roles.
     struct Log {
@@ -181,14 +193,18 @@ mod tests {
 
         /// Applies the request with this number, and returns whether it wrote a key.
         fn apply(&mut self, kind: u64, request: &Message) -> bool {
+            self.try_apply(kind, request).unwrap()
+        }
+
+        fn try_apply(&mut self, kind: u64, request: &Message) -> Result<bool, Fatal> {
             let (name, revision) = self.user;
             let header = Message::default().bytes(2, name.as_bytes()).number(3, revision);
             let request = Message::default().number(1, 7).item(kind, &request.0);
             let request = Some(request.item(100, &header.0).0.into());
             let before = self.replay.view();
             let index = Index(before.at().index.0 + 1);
-            self.replay.apply(Entry { index, term: Term(1), request }).unwrap();
-            self.replay.view().revision() > before.revision()
+            self.replay.apply(Entry { index, term: Term(1), request })?;
+            Ok(self.replay.view().revision() > before.revision())
         }
 
         /// Turns authentication on. `alice` may write the key `a`.
@@ -224,19 +240,44 @@ mod tests {
 
     #[test]
     fn rights_are_checked_as_the_release_did() {
-        for (version, is_whole) in [("3.5.0", false), ("3.6.0", true)] {
+        for (version, release, checks) in [
+            ("3.5.0", "3.5.27", Checks::Outermost),
+            ("3.5.0", "v3.5.28\n", Checks::Nested),
+            ("3.5.0", "3.5.30-0", Checks::Whole),
+            ("3.6.0", "3.6.8", Checks::Outermost),
+            ("3.6.0", "3.6.10", Checks::Nested),
+            ("3.6.0", "3.6.11", Checks::Whole),
+            ("3.7.0", "", Checks::Whole),
+        ] {
             let mut log = Log::with_users();
+            log.replay.release = Release::parse(release);
             log.apply(1300, &Message::default().bytes(1, version.as_bytes()));
             assert!(log.apply(4, &put("a")) && !log.apply(4, &put("b")));
             assert!(
                 log.apply(6, &txn_with(2, &put("a"))) && !log.apply(6, &txn_with(2, &put("b")))
             );
             let nested = txn_with(4, &txn_with(2, &put("b")));
-            assert_eq!(log.apply(6, &nested), !is_whole, "{version}");
+            assert_eq!(log.apply(6, &nested), checks < Checks::Nested, "{release}");
             let reads = put("a").number(4, 1);
-            assert_eq!(log.apply(6, &txn_with(2, &reads)), !is_whole, "{version}");
+            assert_eq!(log.apply(6, &txn_with(2, &reads)), checks < Checks::Whole, "{release}");
             log.user.1 -= 1;
             assert!(!log.apply(4, &put("a")), "rights have changed since");
+        }
+    }
+
+    #[test]
+    fn a_write_about_which_releases_disagree_is_not_guessed() {
+        for version in ["3.5.0", "3.6.0"] {
+            let mut log = Log::with_users();
+            log.apply(1300, &Message::default().bytes(1, version.as_bytes()));
+            assert!(log.apply(6, &txn_with(4, &txn_with(2, &put("a")))), "all permit it");
+            assert!(!log.apply(6, &txn_with(2, &put("b"))), "all refuse it");
+            let deletes = txn_with(4, &txn_with(3, &Message::default().bytes(1, b"absent")));
+            assert!(!log.apply(6, &deletes), "it changes nothing");
+            for txn in [txn_with(4, &txn_with(2, &put("b"))), txn_with(2, &put("a").number(4, 1))] {
+                let refused = log.try_apply(6, &txn).unwrap_err().to_string();
+                assert!(refused.contains("alice") && refused.contains(Release::FILE), "{refused}");
+            }
         }
     }
 

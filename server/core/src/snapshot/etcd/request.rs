@@ -264,10 +264,10 @@ fn from_base64(text: &[u8]) -> Result<Bytes, DecodeError> {
 }
 
 /// The fields of a message in which each occurs at most once. A missing one is zero or empty.
-struct Fields(Vec<(u64, Field)>);
+pub(super) struct Fields(Vec<(u64, Field)>);
 
 impl Fields {
-    fn of(message: Bytes) -> Result<Self, DecodeError> {
+    pub(super) fn of(message: Bytes) -> Result<Self, DecodeError> {
         let mut fields = Vec::new();
         read(message, |field, value| {
             fields.push((field, value));
@@ -296,18 +296,18 @@ impl Fields {
         self.number(field).cast_signed()
     }
 
-    fn flag(&self, field: u64) -> bool {
+    pub(super) fn flag(&self, field: u64) -> bool {
         self.number(field) != 0
     }
 
-    fn bytes(&self, field: u64) -> Bytes {
+    pub(super) fn bytes(&self, field: u64) -> Bytes {
         match self.find(field) {
             Some(Field::Bytes(bytes)) => bytes.clone(),
             _ => Bytes::new(),
         }
     }
 
-    fn text(&self, field: u64) -> Result<String, DecodeError> {
+    pub(super) fn text(&self, field: u64) -> Result<String, DecodeError> {
         text(&self.bytes(field))
     }
 

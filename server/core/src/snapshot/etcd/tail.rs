@@ -59,7 +59,7 @@ impl Tail {
                 self.named = self.named.max(*index);
                 Ok(())
             }
-            Record::Metadata => Ok(()),
+            Record::Metadata | Record::Torn => Ok(()),
         }
     }
 

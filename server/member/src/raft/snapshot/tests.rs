@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvd_core::checkpoint::CheckpointStore;
+use kvd_core::codec::Format;
 use kvd_core::command::{Entry, Membership};
 use kvd_core::ids::{Index, MemberId, Term};
 use kvd_storage::datadir::Divergence;
@@ -68,6 +69,14 @@ impl Stores for Busy {
 
     fn take_back(&self) -> Result<Option<State>, StoreError> {
         self.stores.take_back()
+    }
+
+    fn format(&self) -> Format {
+        self.stores.format()
+    }
+
+    fn require(&self, format: Format) -> Result<(), StoreError> {
+        self.stores.require(format)
     }
 
     fn divergence(&self) -> Result<Divergence, StoreError> {

@@ -1,0 +1,87 @@
+//! The format that a data directory needs for its entries and rows. An older release refuses a directory with a newer
+//! format, instead of taking its content for damage.
+//!
+//! Each function lists the kinds that the first format has, so a new kind is never mistaken for one of them.
+
+use bytes::Bytes;
+
+use super::proposal::{TRACED, VERSION, command_number};
+use crate::auth::Auth;
+use crate::checkpoint::Table;
+use crate::view::View;
+
+/// The highest number of a command in the first format.
+const FIRST_COMMANDS: u8 = 14;
+
+/// The format of a data directory. The numbers are on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Format {
+    /// Every release reads it.
+    First = 1,
+    /// Adds users and roles, and entries that carry a limit on their work or the revision of a token.
+    Second = 2,
+}
+
+impl Format {
+    /// The newest format that this program reads.
+    pub const NEWEST: Self = Self::Second;
+
+    /// The format with this number.
+    #[must_use]
+    pub fn from_number(number: u32) -> Option<Self> {
+        [Self::First, Self::Second].into_iter().find(|format| *format as u32 == number)
+    }
+
+    /// The oldest format that has this encoded proposal.
+    #[must_use]
+    pub fn of_proposal(proposal: &Bytes) -> Self {
+        match (proposal.first(), command_number(proposal)) {
+            (Some(&(VERSION | TRACED)), Some(..=FIRST_COMMANDS)) => Self::First,
+            _ => Self::Second,
+        }
+    }
+
+    /// The oldest format that has the rows of this table.
+    #[must_use]
+    pub fn of_rows(table: Table) -> Self {
+        match table {
+            Table::Lease
+            | Table::Member
+            | Table::Removed
+            | Table::Alarm
+            | Table::Cluster
+            | Table::Dead
+            | Table::Session
+            | Table::Answer => Self::First,
+            Table::Auth => Self::Second,
+        }
+    }
+
+    /// The oldest format that has all rows of this state.
+    #[must_use]
+    pub fn of_state(view: &View) -> Self {
+        if **view.auth() == Auth::default() { Self::First } else { Self::of_rows(Table::Auth) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::AuthChange;
+    use crate::codec::encode_proposal;
+    use crate::command::{Command, Proposal, Trace};
+
+    #[test]
+    fn only_new_kinds_of_proposals_need_the_second_format() {
+        let old = || Proposal::internal(Command::Downgrade(None));
+        for (proposal, format) in [
+            (old(), Format::First),
+            (Proposal { trace: Some(Trace { trace_id: 1, span_id: 2 }), ..old() }, Format::First),
+            (Proposal { work_max: Some(1), ..old() }, Format::Second),
+            (Proposal { password_at: Some(1), ..old() }, Format::Second),
+            (Proposal::internal(Command::Auth(AuthChange::Disable)), Format::Second),
+        ] {
+            assert_eq!(Format::of_proposal(&encode_proposal(&proposal)), format, "{proposal:?}");
+        }
+    }
+}

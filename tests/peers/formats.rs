@@ -1,0 +1,128 @@
+//! The released programs on data directories that this kvd has used: each either reads a directory whole, or refuses it
+//! by its format and changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use kvd_client::proto::etcdserverpb::MemberAddRequest;
+use kvd_client::{Op, Txn};
+use kvd_kit::cluster::{Cluster, Member, Program, memory_folder};
+use kvd_kit::{programs, wait};
+use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::forget_log;
+use kvd_tests::fault::refusal::Refusal;
+use kvd_tests::snapshot::{restore, run};
+
+use super::upgrade::install;
+
+const RELEASES: [&str; 2] = ["df77319", "a91b04f"];
+
+/// Flags with which members purge their logs soon.
+const SHORT_LOG: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
+
+fn released(commit: &str) -> Result<PathBuf> {
+    programs::installed(&format!("released/{commit}/kvd"))
+}
+
+fn kvctl(member: &Member, words: &[&str]) -> Result<String> {
+    let first = ["--endpoints", member.client_url(), "--command-timeout=60s"];
+    run(&programs::kvctl()?, &[&first, words].concat())
+}
+
+fn format(data_dir: &Path) -> Result<String> {
+    let text = fs::read_to_string(data_dir.join("member/FORMAT"))?;
+    Ok(text.lines().nth(1).context("FORMAT has a second line")?.to_owned())
+}
+
+fn ensure_refused(member: &mut Member) -> Result<()> {
+    member.kill()?;
+    for commit in RELEASES {
+        Refusal::of(&released(commit)?, member.arguments(), None)?.ensure_says(&["format 2"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_way_back_is_open_until_the_log_has_a_new_kind_of_entry() -> Result<()> {
+    let folder = memory_folder()?;
+    let installed = folder.path().join("kvd");
+    install(&programs::kvd()?, &installed)?;
+    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 1, &[])?;
+    let member = cluster.member(0);
+    kvctl(member, &["put", "k", "v"])?;
+    kvctl(member, &["lease", "grant", "600"])?;
+    for program in [released(RELEASES[0])?, released(RELEASES[1])?, programs::kvd()?] {
+        member.terminate()?;
+        install(&program, &installed)?;
+        member.restart()?;
+        ensure!(kvctl(member, &["get", "k"])? == "k\nv\n");
+    }
+    // Such a transaction carries a limit on its work.
+    let long = (0..20).fold(Txn::new(), |txn, key| txn.then(Op::put(format!("k{key}"), "v")));
+    let caller = Caller::new(&[member.client_url().to_owned()])?;
+    caller.run(async |client| client.commit(long).await)?;
+    ensure_refused(member)
+}
+
+#[test]
+fn users_change_the_format_however_they_arrive() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &SHORT_LOG.map(str::to_owned))?;
+    let folder = memory_folder()?;
+    let restored = |member: &Member, name: &str| {
+        let (file, to) = (folder.path().join(format!("{name}.db")), folder.path().join(name));
+        kvctl(member, &["snapshot", "save", &file.display().to_string()])?;
+        restore(&programs::kvctl()?, &file, &to, &[])?;
+        format(&to.join("m0"))
+    };
+    ensure!(restored(cluster.member(0), "before")? == "format 1");
+    kvctl(cluster.member(0), &["role", "add", "reader"])?;
+    ensure!(format(cluster.member(0).data_dir())? == "format 2");
+    ensure!(restored(cluster.member(0), "after")? == "format 2");
+
+    // The new member gets the role only with a snapshot.
+    forget_log(cluster.member(0).client_url())?;
+    let place = cluster.place()?;
+    let new = MemberAddRequest { peer_ur_ls: vec![place.peer_url()], is_learner: true };
+    Caller::new(&cluster.endpoints())?.run(async |client| client.member_add(new).await)?;
+    let at = cluster.join(&place, &[0], &[])?;
+    cluster.member(at).wait_log("snapshot installed")?;
+    (0..=at).try_for_each(|at| ensure_refused(cluster.member(at)))
+}
+
+/// a91b04f stores users under the first format, in its log or in its checkpoint. df77319 sets such a checkpoint aside.
+#[test]
+fn users_of_a91b04f_change_the_format_even_after_df77319_ran() -> Result<()> {
+    for (count, has_checkpoint) in [(1, false), (1, true), (3, true)] {
+        let folder = memory_folder()?;
+        let installed = folder.path().join("kvd");
+        install(&released("a91b04f")?, &installed)?;
+        let flags = if has_checkpoint { SHORT_LOG.map(str::to_owned).to_vec() } else { Vec::new() };
+        let mut cluster =
+            Cluster::start_in_memory(&Program::Kvd(installed.clone()), count, &flags)?;
+        wait::ok("there is a role", || {
+            let _may_exist = kvctl(cluster.member(0), &["role", "add", "reader"]);
+            kvctl(cluster.member(0), &["role", "get", "reader"])
+        })?;
+        if has_checkpoint {
+            cluster.endpoints().iter().try_for_each(|endpoint| forget_log(endpoint))?;
+        }
+        Caller::new(&cluster.endpoints())?.put("last", "write")?;
+        (0..count).try_for_each(|at| cluster.member(at).kill())?;
+        install(&released("df77319")?, &installed)?;
+        for at in (0..count).filter(|_| has_checkpoint) {
+            cluster.member(at).spawn()?;
+            cluster.member(at).wait_log("no usable checkpoint")?;
+            cluster.member(at).kill()?;
+        }
+        install(&programs::kvd()?, &installed)?;
+        (0..count).try_for_each(|at| cluster.member(at).spawn())?;
+        for member in cluster.members() {
+            member.wait_ready()?;
+            ensure!(kvctl(member, &["role", "list"])? == "reader\n");
+            ensure!(kvctl(member, &["get", "last"])? == "last\nwrite\n");
+        }
+        (0..count).try_for_each(|at| ensure_refused(cluster.member(at)))?;
+    }
+    Ok(())
+}
