@@ -4,8 +4,8 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
-use kvd_kit::running;
 use kvd_kit::wait::{self, TIMEOUT};
+use kvd_kit::{programs, running};
 use tempfile::TempDir;
 
 use crate::diagnosis::{errors, explains, with_enough_time};
@@ -93,6 +93,33 @@ fn doctor_finds_that_no_other_member_may_fail() -> Result<()> {
         ensure!(text.contains("does not answer") && text.contains("one more failure"), "{text}");
         Ok(())
     })
+}
+
+#[test]
+fn doctor_finds_endpoints_of_different_clusters() -> Result<()> {
+    let (one, other) = (start(1)?, start(1)?);
+    // The same peer URL and token give the same ids.
+    let mut twin = start(1)?;
+    twin.member(0).kill()?;
+    fs::remove_dir_all(twin.member(0).data_dir())?;
+    let peer_url = one.members()[0].peer_url();
+    let flags = twin.member(0).arguments_mut();
+    flags.retain(|flag| !flag.starts_with("--initial-"));
+    let founding = one.members()[0].arguments().iter().filter(|it| it.starts_with("--initial-"));
+    flags.extend(founding.cloned());
+    ensure!(flags.iter().any(|flag| flag.ends_with(peer_url)), "{flags:?}");
+    twin.member(0).restart()?;
+    for (second, finding) in [(&other, "different clusters: "), (&twin, "with the same id")] {
+        let endpoints = format!("--endpoints={},{}", endpoint(&one), endpoint(second));
+        wait::ok("the doctor reports two clusters", || {
+            let mut doctor = programs::command(KVCTL);
+            let told = running::output(doctor.args(["doctor", &endpoints]), b"")?;
+            let text = String::from_utf8_lossy(&told.stdout);
+            ensure!(told.status.code() == Some(1) && text.contains(finding), "{told:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 /// etcdctl has these commands since 3.6.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use kvd_client::Client;
 
-use super::{Finding, advice, problem};
+use super::{Finding, advice, clusters, problem};
 use crate::command::clock::Clock;
 use crate::command::moment::now;
 use crate::command::top::{Reader, Row, State, View, name};
@@ -27,14 +27,17 @@ const CERTIFICATE_SECONDS_MIN: f64 = 14.0 * DAY_SECONDS;
 const DAY_SECONDS: f64 = 86_400.0;
 /// Difference between clocks that does no harm yet; as in etcd.
 const CLOCK_SECONDS_MAX: f64 = 1.0;
-/// How long a member may take to tell its time.
+/// How long a member may take to tell its time or its cluster.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Asks all members.
 pub(super) async fn examine(global: &Global) -> Result<Vec<Finding>, Failure> {
     let view = View::new(None, &Reader::new(global)?.read().await);
-    let times = times(&global.client()?, &view).await;
-    Ok([findings(&view), clocks(&times)].concat())
+    let client = global.client()?.with_timeout(global.options.request_timeout.min(PATIENCE));
+    let endpoints = view.rows.iter().map(|row| &row.endpoint).chain(&global.options.endpoints);
+    let clusters = clusters::examine(&client, endpoints.map(String::as_str).collect());
+    let (clusters, times) = tokio::join!(clusters, times(&client, &view));
+    Ok([clusters, findings(&view), clocks(&times)].concat())
 }
 
 /// All findings, the most urgent first.
