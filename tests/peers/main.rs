@@ -2,6 +2,7 @@
 //!
 //! `.ci/run peers` installs the programs and runs these tests.
 
+mod adopt;
 mod auth;
 mod chart;
 mod clients;

@@ -24,6 +24,8 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
             "kvd-storage",
             "rand",
             "ring",
+            "serde",
+            "serde_json",
             "tempfile",
             "thiserror",
         ],

@@ -430,7 +430,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "adopt-etcd-data",
         Kind::Bool,
         "false",
-        "Take over the data of a stopped etcd in `--data-dir`, as the only member; its files stay in `member.etcd`.",
+        "Take over etcd's data in `--data-dir`, together with the other members of its cluster; its files stay in `member.etcd`.",
     ),
     served(
         "backup-to",

@@ -3,6 +3,7 @@
 
 mod data_dir;
 mod database;
+mod etcd_member;
 mod notes;
 mod overlay;
 mod stream;
@@ -26,6 +27,7 @@ use kvd_core::view::{Access, KvHash};
 use ring::digest;
 
 use self::data_dir::DataDir;
+pub use self::etcd_member::{EtcdMember, Position, Seat};
 use self::overlay::Overlay;
 use crate::storage_version;
 
@@ -80,7 +82,7 @@ pub enum FileError {
     InUse,
     /// The data directory has no log.
     #[error(
-        "it has no log in member/wal: if etcd's --wal-dir named another folder, link that folder there"
+        "it has no log in member/wal: if etcd's --wal-dir named another folder, give kvd the same flag, or link that folder there"
     )]
     NoLog,
     /// The data directory's log is malformed.
@@ -183,11 +185,25 @@ impl SnapshotFile<File> {
     /// Opens a file, or the data directory of a stopped etcd, and checks its beginning and its size.
     pub fn open(path: &Path) -> Result<Self, FileError> {
         if path.is_dir() {
-            let data_dir = DataDir::open(path)?;
-            let database = Self::of(data_dir.database()?)?;
-            return Ok(Self { data_dir: Some(data_dir), ..database });
+            return Self::open_data_dir(path, &path.join("member/wal"));
         }
         Self::of(File::open(path)?)
+    }
+
+    /// Opens the data directory of a stopped etcd whose log is in this directory.
+    pub fn open_data_dir(root: &Path, log: &Path) -> Result<Self, FileError> {
+        let data_dir = DataDir::open(root, log)?;
+        let database = Self::of(data_dir.database()?)?;
+        Ok(Self { data_dir: Some(data_dir), ..database })
+    }
+
+    /// Checks a whole data directory, and describes the member that it belongs to.
+    pub fn etcd_member(&mut self) -> Result<EtcdMember, FileError> {
+        self.check(false)?;
+        match (&self.data_dir, &self.format) {
+            (Some(data_dir), Format::Database(Some(state))) => data_dir.member(&state.database),
+            _ => Err(FileError::Foreign),
+        }
     }
 }
 

@@ -11,8 +11,8 @@ mod restore;
 mod storage_version;
 
 pub use self::entries::{Noted, decode, encode};
-pub use self::file::{Checked, FileError, SnapshotFile};
+pub use self::file::{Checked, EtcdMember, FileError, Position, Seat, SnapshotFile};
 pub use self::journal::{Journal, Moment};
 pub use self::lease_times::note_lease_times;
-pub use self::restore::{Restore, Restored, begin_log, restore};
+pub use self::restore::{Restore, Restored, begin_log, restore, write_first_state};
 pub use self::storage_version::{EtcdDatabase, StorageVersion};

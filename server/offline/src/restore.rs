@@ -154,9 +154,8 @@ fn build(
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(root));
     let mut data_dir = DataDir::open_or_create(Arc::clone(&disk), root, Some(identity))?;
     let members = Membership { voters: vec![founders.keys().copied().collect()], nodes: founders };
-    let (number, path) = data_dir.next_state()?;
-    let meta = fill_store(file, &mut data_dir, &path, members, revisions_skipped)?;
-    data_dir.switch(number)?;
+    let founding = Founding::default();
+    let meta = write_first_state(file, &mut data_dir, founding, members, revisions_skipped)?;
     settle(&*disk)?;
     match &config.wal_dir {
         Some(folder) => begin_log_outside(&mut data_dir, folder, meta.applied, random)?,
@@ -165,21 +164,22 @@ fn build(
     Ok((identity, meta.revision))
 }
 
-/// Writes the state durably into a new store.
-fn fill_store(
+/// Writes the file's state durably into a new data directory, as the first state of a cluster with these members.
+pub fn write_first_state(
     file: &mut SnapshotFile<File>,
     data_dir: &mut DataDir,
-    path: &Path,
+    mut founding: Founding,
     members: Membership,
     revisions_skipped: i64,
 ) -> anyhow::Result<Meta> {
+    let (number, path) = data_dir.next_state()?;
     let free = Arc::clone(data_dir.disk());
     let options = StoreOptions {
         flushed: Box::new(|_took| {}),
         rest: Box::new(|_length| {}),
         free_bytes: Box::new(move || free.free_bytes()),
     };
-    let mut store = Receiver::alone(SledStore::open(path, options)?)?;
+    let mut store = Receiver::alone(SledStore::open(&path, options)?)?;
     let mut put = |piece| -> anyhow::Result<()> {
         match piece {
             Piece::Row { table, id, row } => {
@@ -191,7 +191,6 @@ fn fill_store(
         }
         Ok(())
     };
-    let mut founding = Founding::default();
     let (ready, pieces) = mpsc::sync_channel(PIECES_AHEAD);
     // One thread reads the file while this one writes the store.
     thread::scope(|scope| {
@@ -207,6 +206,7 @@ fn fill_store(
     let (rows, meta) = founding.finish(members, revisions_skipped)?;
     rows.into_iter().try_for_each(put)?;
     store.finish(meta.clone())?;
+    data_dir.switch(number)?;
     Ok(meta)
 }
 

@@ -5,6 +5,7 @@ mod gateway;
 mod health;
 mod metrics;
 mod roles;
+pub(crate) mod starting;
 mod vars;
 mod version;
 

@@ -18,12 +18,14 @@ mod refusals;
 mod services;
 mod threads;
 
+use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kvd_config::{Scheme, Url};
@@ -83,6 +85,8 @@ pub struct ConnectionLimits {
     pub age: Age,
     /// Time that running requests have to finish when the member stops.
     pub drain_deadline: Duration,
+    /// Whether clients may use HTTP/2. Otherwise their connections are closed.
+    pub serves_http2: bool,
 }
 
 impl ConnectionLimits {
@@ -101,6 +105,7 @@ impl ConnectionLimits {
             keepalive_timeout,
             age: Age::default(),
             drain_deadline: DRAIN_DEADLINE,
+            serves_http2: true,
         }
     }
 
@@ -158,6 +163,32 @@ pub async fn serve(
 ) {
     let services = services.into();
     serve_each(port, Box::new(move || services.clone()), shutdown, limits).await;
+}
+
+/// Serves HTTP/1.1 at these ports until the future is dropped; they stay open. Connections with HTTP/2 are closed, so
+/// that gRPC clients use another member.
+pub(crate) async fn serve_meanwhile<'a>(
+    ports: impl IntoIterator<Item = &'a mut Port>,
+    services: impl Into<Services>,
+) -> Infallible {
+    let services = services.into();
+    let serve = async |port: &mut Port| {
+        let services = services.clone();
+        let limits = ConnectionLimits { serves_http2: false, ..ConnectionLimits::of_peers() };
+        let (guard, threads) = (port.guard.clone(), port.threads.clone());
+        let mut served = Served::new(Box::new(move || services.clone()), guard, threads, limits);
+        loop {
+            tokio::select! {
+                Some(_ended) = served.connections.join_next() => {}
+                accepted = port.listener.accept() => match accepted {
+                    Ok(accepted) => served.admit(accepted),
+                    Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
+                },
+            }
+        }
+    };
+    join_all(ports.into_iter().map(serve)).await;
+    std::future::pending().await
 }
 
 /// Makes the services of one connection.
@@ -281,6 +312,7 @@ async fn connection(
     let services = Introducing { services: refusing.unwrap_or(services), client: Arc::new(client) };
     let served = async {
         match begun.speech() {
+            Speech::Http2 if !limits.serves_http2 => Ok(()),
             Speech::Http2 => http2(begun, services, &shutdown, &limits).await,
             // The answer to anything else is that the request is malformed.
             Speech::Http1 | Speech::Tls => http1(begun, services, &shutdown, limits.age).await,

@@ -1,79 +1,210 @@
-//! Takes over the data directory of an etcd that ran here before (`--adopt-etcd-data`).
+//! Takes over the data directory of an etcd that ran here before (`--adopt-etcd-data`), or that `etcdutl` has restored.
 //!
-//! ```text
-//!   member/          etcd's files; then kvd's
-//!   adopting/member  the new member, while it is built and until it has moved to member/
-//!   member.etcd      etcd's files afterwards, as they were
-//! ```
-//!
-//! Whenever the process ends, either `member/` still has etcd's files, or the next start completes the move.
+//! The members of the old cluster choose one log. Its member converts it to the new cluster's first state, and the
+//! others fetch that state when they start. So a cluster has one first state, and keeps etcd's ids.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::Path;
+mod agreement;
+mod directory;
+mod election;
+mod reports;
 
-use anyhow::{Context as _, ensure};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use axum::Router;
+use futures_util::future::join_all;
 use kvd_config::Config;
-use kvd_offline::{Restore, restore};
+use kvd_core::ids::MemberId;
+use kvd_member::Dialer;
+use kvd_member::net::Tcp;
+use kvd_member::node::peer_side::PeerSide;
+use kvd_offline::{EtcdMember, Seat, SnapshotFile};
+use kvd_storage::datadir::DataDirError;
+use kvd_telemetry::metrics::TlsMeters;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
-/// Converts etcd's data, if there is any and the flag asks for it.
-pub(super) fn adopt(config: &Config) -> anyhow::Result<()> {
-    let root = &config.data_dir;
-    let (member, adopting, old) =
-        (root.join("member"), root.join("adopting"), root.join("member.etcd"));
-    if config.adopts_etcd_data && member.join("snap/db").exists() {
-        ensure!(
-            config.wal_dir.is_none(),
-            "--adopt-etcd-data needs etcd's log in its data directory, without --wal-dir"
-        );
-        ensure!(
-            !old.exists(),
-            "{} has the data of an etcd that was taken over earlier: move it away first",
-            old.display()
-        );
-        // An interrupted start may have left an incomplete member, or one that etcd has overtaken since.
-        remove(&adopting)?;
-        let restored = restore(&Restore {
-            file: root.clone(),
-            journal: None,
-            data_dir: Some(adopting.clone()),
-            flags: flags(config),
-            skip_hash_check: false,
-            revisions_skipped: 0,
-        })
-        .context("taking over etcd's data")?;
-        restored.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        fs::rename(&member, &old)?;
-        tracing::info!(
-            revision = %restored.revision,
-            old = %old.display(),
-            "took over etcd's data; the old files can be deleted once you are sure to stay"
-        );
+use self::agreement::{Decision, Report, Stage};
+use self::directory::{Directory, Joined, Note};
+use self::election::{Election, urls_of_others};
+use self::reports::Peer;
+use super::encryption::Encryption;
+use super::ports::bind_peers;
+use crate::listen;
+
+/// Interval between two rounds of questions to the other members.
+const POLL: Duration = Duration::from_millis(200);
+
+/// Interval of the warnings of a member that keeps waiting for the same reason.
+const WARNING_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Whether this start must call [`adopt`].
+pub(super) fn is_due(config: &Config) -> anyhow::Result<bool> {
+    let directory = Directory::of(config);
+    if directory.has_etcd_data() {
+        return Ok(config.adopts_etcd_data || directory.was_restored());
     }
-    if !member.exists() && adopting.join("member").exists() {
-        fs::rename(adopting.join("member"), &member)?;
-        File::open(root)?.sync_all()?;
-        remove(&adopting)?;
+    let is_begun = matches!(directory.note()?, Some(Note::Voted(_) | Note::Joining(_)));
+    let is_empty = !directory.has_kvd_data();
+    Ok(is_begun || directory.is_half_moved() || (is_empty && config.adopts_etcd_data))
+}
+
+/// Returns once the member can start from its data directory. `status` says what the member does meanwhile.
+pub(super) async fn adopt(
+    config: &Config,
+    encryption: &Encryption,
+    meters: &TlsMeters,
+    status: watch::Sender<String>,
+) -> anyhow::Result<()> {
+    let directory = Directory::of(config);
+    let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
+    let mut progress = Progress { status, since: Instant::now() };
+    if !directory.has_etcd_data() && !directory.has_kvd_data() && !directory.is_half_moved() {
+        wait_for_the_others(config, &dialer, &mut progress).await;
+        return Ok(());
     }
+    let mut ports = bind_peers(config, encryption, meters).await?;
+    let adopted = async {
+        let _lock = directory.lock()?;
+        if directory.is_half_moved() {
+            directory.complete_move()?;
+        }
+        let (report, file) = match directory.note()?.filter(|_| !directory.has_etcd_data()) {
+            Some(Note::Voted(report)) => (report, None),
+            Some(Note::Joining(joined)) => return complete(config, joined).await,
+            None if directory.has_etcd_data() => {
+                progress.works("reading etcd's data");
+                let (file, etcd) = read_etcd(config).await?;
+                (Report { etcd, stage: Stage::Waits }, Some(file))
+            }
+            Some(Note::Joined(_)) | None => return Ok(()),
+        };
+        let urls = urls_of_others(&report.etcd, report.etcd.id).collect();
+        let (report, shown) = watch::channel(alone_if_meant(config, report));
+        let (directory, is_forced) = (directory.clone(), config.force_new_cluster);
+        let election = Election { directory, report, file, urls, is_forced };
+        let joined = tokio::select! {
+            joined = election.run(&dialer, &mut progress) => joined?,
+            never = listen::serve_meanwhile(&mut ports, reports::while_adopting(shown)) => match never {},
+        };
+        complete(config, joined).await
+    };
+    adopted.await.with_context(|| format!("taking over {}", config.data_dir.display()))?;
+    progress.status.send_replace("starting with etcd's data".to_owned());
     Ok(())
 }
 
-/// The member begins as the only one of its cluster, because the other members' data would not be the same. They join it
-/// without data.
-fn flags(config: &Config) -> Vec<String> {
-    let urls = config.listed_peer_urls();
-    let members: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name)).collect();
-    vec![
-        format!("--name={}", config.name),
-        format!("--initial-cluster={}", members.join(",")),
-        format!("--initial-advertise-peer-urls={}", urls.join(",")),
-        format!("--initial-cluster-token={}", config.initial_cluster_token),
-    ]
+/// How a member came by its data, if that was etcd's.
+pub(super) struct Adopted(Option<Joined>);
+
+impl Adopted {
+    pub(super) fn read(config: &Config) -> anyhow::Result<Self> {
+        Ok(Self(match Directory::of(config).note()? {
+            Some(Note::Joined(joined)) => Some(joined),
+            _ => None,
+        }))
+    }
+
+    /// The members when this one joined. It fetches its first state from them, because its flags may name none.
+    pub(super) fn members(&self) -> impl Iterator<Item = (MemberId, Vec<String>)> {
+        let members = self.0.iter().flat_map(|joined| &joined.members);
+        members.map(|(id, urls)| (MemberId(*id), urls.clone()))
+    }
+
+    /// The route of the peer port that latecomers ask.
+    pub(super) fn router(&self, side: Arc<PeerSide>, id: MemberId) -> Router {
+        reports::while_running(side, id, self.0.as_ref().map(|joined| joined.decision))
+    }
 }
 
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
+async fn read_etcd(config: &Config) -> anyhow::Result<(SnapshotFile<File>, EtcdMember)> {
+    let (directory, config) = (Directory::of(config), config.clone());
+    blocking(move || {
+        let (file, etcd) = directory.read_etcd()?;
+        if etcd.snapshot.is_none() && !config.adopts_etcd_data {
+            return Err(DataDirError::Etcd { root: config.data_dir }.into());
+        }
+        file.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        directory.make_room(etcd.snapshot.is_some())?;
+        tracing::info!(
+            member = %MemberId(etcd.id), members = etcd.members.len(), last_entry = %etcd.last,
+            "found etcd's data"
+        );
+        Ok((file, etcd))
+    })
+    .await
+}
+
+/// A member that goes on alone, or was alone before, is reached at the URLs in its flags: it may have moved.
+fn alone_if_meant(config: &Config, mut report: Report) -> Report {
+    let etcd = &mut report.etcd;
+    let was_alone = etcd.members.keys().eq([&etcd.id]) && etcd.voters.len() == 1;
+    if was_alone || config.force_new_cluster {
+        let peer_urls = config.initial_advertise_peer_urls.clone();
+        let seat = Seat { id: etcd.id, peer_urls, ..Seat::default() };
+        etcd.members = BTreeMap::from([(etcd.id, seat)]);
+    }
+    report
+}
+
+async fn complete(config: &Config, joined: Joined) -> anyhow::Result<()> {
+    let (directory, Decision { winner, last, .. }) = (Directory::of(config), joined.decision);
+    blocking(move || directory.complete(joined)).await?;
+    tracing::info!(
+        from = %MemberId(winner), last_entry = %last, old = %config.data_dir.join("member.etcd").display(),
+        "took over etcd's data; the old files can be deleted once you are sure to stay"
+    );
+    Ok(())
+}
+
+/// A member without data must not found an empty cluster while the members in its flags have etcd's data.
+async fn wait_for_the_others(config: &Config, dialer: &Dialer, progress: &mut Progress) {
+    let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
+    let urls: BTreeSet<&String> = others.flat_map(|(_, urls)| urls).collect();
+    loop {
+        let peers = join_all(urls.iter().map(|url| reports::ask(dialer, url))).await;
+        let peers: Vec<Peer> = peers.into_iter().flatten().collect();
+        if peers.is_empty() || peers.iter().any(|peer| matches!(peer, Peer::Runs(_))) {
+            return;
+        }
+        let reason = "this member has no data, and the others have not taken over etcd's yet";
+        progress.waits(reason.to_owned(), &[]);
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+/// Tells the operator what the member does, in the log and in its status.
+struct Progress {
+    status: watch::Sender<String>,
+    /// When the last line was logged.
+    since: Instant,
+}
+
+impl Progress {
+    fn works(&self, work: &str) {
+        tracing::info!("{work}");
+        self.status.send_replace(work.to_owned());
+    }
+
+    /// `absent` says why each of the other members does not count.
+    fn waits(&mut self, reason: String, absent: &[String]) {
+        if *self.status.borrow() != reason {
+            tracing::info!(reason, ?absent, "waiting to take over etcd's data");
+            self.status.send_replace(reason);
+        } else if self.since.elapsed() >= WARNING_INTERVAL {
+            tracing::warn!(reason, ?absent, "still waiting to take over etcd's data");
+        } else {
+            return;
+        }
+        self.since = Instant::now();
     }
 }

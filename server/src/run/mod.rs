@@ -27,8 +27,9 @@ use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
 use rand::TryRng;
 use tokio::runtime;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
+use self::adopt::Adopted;
 use self::encryption::Encryption;
 use self::ports::Ports;
 use self::world::{Shared, open_world};
@@ -65,7 +66,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         tokio::spawn(listen::tick());
         let meters = Meters::new(config.slow_apply);
         // First, so that a port in use is reported before anything is changed.
-        let (ports, encryption) = open_ports(&config, &meters.tls, &shutdown).await?;
+        let (mut ports, encryption) = open_ports(&config, &meters.tls, &shutdown).await?;
         let traces = config.traces.as_ref().map(Traces::start).transpose();
         let traces = traces.map_err(|error| anyhow!("{error}"))?.unwrap_or_default();
         let shared = Shared {
@@ -75,9 +76,8 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             fatal: fatal.clone(),
             shutdown: shutdown.clone(),
         };
-        let member = start_member(&config, encryption, shared)?;
         let node = tokio::select! {
-            node = member => node?,
+            node = start(&config, &mut ports, encryption, shared) => node?,
             never = systemd::keep_alive() => match never {},
             reason = fatal.raised() => bail!("{reason}"),
             // No client was served yet, and the durable state is unchanged.
@@ -190,6 +190,30 @@ fn random_number() -> anyhow::Result<u64> {
     rand::rngs::SysRng.try_next_u64().context("the system has no random numbers")
 }
 
+/// Starts the member. If it first takes over etcd's data, which can take any time, probes and systemd learn its status.
+async fn start(
+    config: &Config,
+    ports: &mut Ports,
+    encryption: Encryption,
+    shared: Shared,
+) -> anyhow::Result<Arc<Node>> {
+    if !adopt::is_due(config)? {
+        return start_member(config, encryption, shared)?.await;
+    }
+    let (status, shown) = watch::channel("starting".to_owned());
+    let started = async {
+        adopt::adopt(config, &encryption, &shared.meters.tls, status).await?;
+        start_member(config, encryption, shared)?.await
+    };
+    tokio::select! {
+        // A client that comes after the member has started must not get the answer for probes.
+        biased;
+        node = started => node.inspect(|_| systemd::clear_status()),
+        never = ports.answer_probes(shown.clone()) => match never {},
+        never = systemd::extend_start(shown.clone()) => match never {},
+    }
+}
+
 /// Starts the member on a runtime of its own; the current one serves clients. The future returns the member once it
 /// runs.
 fn start_member(
@@ -222,30 +246,34 @@ async fn member(
     started: oneshot::Sender<anyhow::Result<Arc<Node>>>,
 ) -> anyhow::Result<()> {
     let starting = async {
-        let (tls, meters) = (encryption.peers.clone(), shared.meters.tls.clone());
-        let guard = Guard::new(Endpoint::Peer, tls, config.peer_tls.checks_origin, meters.clone());
-        let peers = ports::bind_all(&config, &config.listen_peer_urls, &[], &guard).await?;
+        let meters = shared.meters.tls.clone();
+        let peers = ports::bind_peers(&config, &encryption, &meters).await?;
         let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
-        let (member, world, state) = open_world(&config, dialer.clone(), shared).await?;
+        let (mut member, world, state) = open_world(&config, dialer.clone(), shared).await?;
+        let adopted = Adopted::read(&config)?;
+        if state.membership().1.nodes.is_empty() {
+            member.founders.extend(adopted.members());
+        }
         // The other members call before the state is served.
         let mut known = vec![(member.member_id, member.peer_urls.clone())];
         known.extend(member.founders.clone().into_iter().chain(state.membership().1.nodes.clone()));
-        let cluster = member.cluster_id;
+        let (cluster, id) = (member.cluster_id, member.member_id);
         let starting = bootstrap::open(member, world)?;
         let side = Arc::clone(&starting.peer_side);
+        let router = service::peer_router(Arc::clone(&side));
+        let router = router.merge(adopted.router(Arc::clone(&side), id));
         let members = peer_port::members(&config, encryption, side, dialer, cluster, meters);
         members.learn(known);
         let peers: Vec<_> = peers.into_iter().map(|port| port.only_for(&members)).collect();
-        anyhow::Ok((peers, starting, state))
+        anyhow::Ok((peers, router, starting, state))
     };
-    let (peers, starting, state) = match starting.await {
+    let (peers, router, starting, state) = match starting.await {
         Ok(ready) => ready,
         Err(error) => {
             let _nobody_waits = started.send(Err(error));
             return Ok(());
         }
     };
-    let router = service::peer_router(Arc::clone(&starting.peer_side));
     let limits = ConnectionLimits::of_peers();
     let stop = Shutdown::new();
     for listener in peers {

@@ -1,5 +1,6 @@
 //! The ports for clients and metrics, and the services on each.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
@@ -7,12 +8,16 @@ use kvd_config::{Config, Network, Url};
 use kvd_member::net::Tcp;
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
-use kvd_telemetry::metrics::Metrics;
+use kvd_telemetry::metrics::{Metrics, TlsMeters};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::encryption::Encryption;
 use super::{nice_of_clients, random_number};
 use crate::credentials::Credentials;
-use crate::listen::{self, Age, ConnectionLimits, ConnectionThreads, Guard, Port, Services};
+use crate::listen::{
+    self, Age, ConnectionLimits, ConnectionThreads, Endpoint, Guard, Port, Services,
+};
 use crate::times::Times;
 use crate::{http, service};
 
@@ -38,7 +43,7 @@ struct Routers {
 }
 
 /// Binds a socket for each URL. If `allowed` is not empty, only clients from these networks can connect.
-pub(super) async fn bind_all(
+async fn bind_all(
     config: &Config,
     urls: &[Url],
     allowed: &[Network],
@@ -50,6 +55,17 @@ pub(super) async fn bind_all(
         ports.push(Port::bind(&net, url, guard).await?);
     }
     Ok(ports)
+}
+
+/// Binds the sockets for other members.
+pub(super) async fn bind_peers(
+    config: &Config,
+    encryption: &Encryption,
+    meters: &TlsMeters,
+) -> anyhow::Result<Vec<Port>> {
+    let (tls, checks_origin) = (encryption.peers.clone(), config.peer_tls.checks_origin);
+    let guard = Guard::new(Endpoint::Peer, tls, checks_origin, meters.clone());
+    bind_all(config, &config.listen_peer_urls, &[], &guard).await
 }
 
 /// The number of threads that only serve connections.
@@ -71,6 +87,12 @@ impl Ports {
             plain: bind_all(config, &config.listen_client_http_urls, clients, guard).await?,
             metrics: bind_all(config, &config.listen_metrics_urls, &[], guard).await?,
         })
+    }
+
+    /// Answers probes with this status while the future runs.
+    pub(super) async fn answer_probes(&mut self, status: watch::Receiver<String>) -> Infallible {
+        let ports = self.clients.iter_mut().chain(&mut self.plain).chain(&mut self.metrics);
+        listen::serve_meanwhile(ports, http::starting::router(status)).await
     }
 
     /// Serves all ports until `stop` begins.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
 use sd_notify::NotifyState;
+use tokio::sync::watch;
 
 use crate::http;
 
@@ -41,6 +42,21 @@ pub(crate) async fn keep_alive() -> Infallible {
         tokio::time::sleep(pause()).await;
         say(NotifyState::Watchdog);
     }
+}
+
+/// Shows the status of a start that waits for other members, and keeps systemd from ending it, while this future runs.
+pub(crate) async fn extend_start(status: watch::Receiver<String>) -> Infallible {
+    const EXTENSION_MICROSECONDS: u32 = 90_000_000;
+    loop {
+        say(NotifyState::Status(&status.borrow().replace('\n', " ")));
+        say(NotifyState::ExtendTimeoutUsec(EXTENSION_MICROSECONDS));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Removes the status of [`extend_start`].
+pub(crate) fn clear_status() {
+    say(NotifyState::Status(""));
 }
 
 /// Reports that the process is stopping.

@@ -31,7 +31,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::adopt::adopt;
 use super::identity::identity;
 
 /// Size of a log segment. A few segments always exist, so they must be small compared to a small state.
@@ -66,8 +65,6 @@ pub(super) async fn open_world(
     let Shared { meters, traces, clients, fatal, shutdown } = shared;
     make_private(&config.data_dir)
         .with_context(|| format!("cannot create data directory {}", config.data_dir.display()))?;
-    let adopting = config.clone();
-    tokio::task::spawn_blocking(move || adopt(&adopting)).await??;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&config.data_dir));
     let mut data_dir = open_once_free(&disk, &config.data_dir).await?;
     let log = config.wal_dir.as_ref().map(std::path::absolute).transpose()?;

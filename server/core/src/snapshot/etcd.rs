@@ -14,6 +14,7 @@
 mod content;
 mod import;
 mod log;
+mod members;
 mod message;
 mod records;
 mod release;
@@ -28,6 +29,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub use self::content::{Content, Item};
 pub use self::import::{Import, Imported};
 pub use self::log::{Damage, Entry, Log, Record};
+pub use self::members::MemberChange;
 pub use self::message::with_remaining;
 pub use self::records::{Packer, record_key};
 pub use self::release::Release;

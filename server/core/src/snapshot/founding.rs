@@ -11,6 +11,7 @@
 //! All members create the same state from the same file: nothing here is random. So the state has no secret for tokens,
 //! even if the file has one: the first leader chooses it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Piece;
@@ -36,9 +37,16 @@ pub struct Founding {
     /// Rows as they are in the snapshot, to subtract their part of its live hash.
     before: Rows,
     after: Rows,
+    names: BTreeMap<MemberId, Member>,
 }
 
 impl Founding {
+    /// For a cluster whose members keep their names and client URLs, so that it lists them before they have started.
+    #[must_use]
+    pub fn with_names(names: BTreeMap<MemberId, Member>) -> Self {
+        Self { names, ..Self::default() }
+    }
+
     /// Processes a piece of the snapshot. Returns it if it is a block, or a row to be stored.
     pub fn take(&mut self, piece: Piece) -> Result<Option<Piece>, DecodeError> {
         match &piece {
@@ -82,6 +90,9 @@ impl Founding {
         let ids: Vec<MemberId> = self.tables.members.present.keys().copied().collect();
         for id in ids {
             self.tables.set_member(id, Some(Member::default()), &mut self.after);
+        }
+        for (id, member) in self.names {
+            self.tables.set_member(id, Some(member), &mut self.after);
         }
         self.tables.set_membership(&members, &mut self.after);
         let rows =

@@ -145,7 +145,12 @@ fn a_torn_end_is_cut_off() {
 #[test]
 fn a_new_leader_replaces_entries() {
     let entry = |index, term| {
-        Record::Entry(Entry { index: Index(index), term: Term(term), request: Some(Bytes::new()) })
+        Record::Entry(Entry {
+            index: Index(index),
+            term: Term(term),
+            request: Some(Bytes::new()),
+            change: None,
+        })
     };
     let log = [entry(1, 1), entry(2, 1), entry(3, 1), entry(2, 2), entry(3, 2), entry(3, 2)];
     let found = entries(&log).unwrap();

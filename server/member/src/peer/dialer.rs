@@ -47,7 +47,8 @@ impl Dialer {
         Err(last)
     }
 
-    async fn connect(&self, url: &Url) -> io::Result<BoxIo> {
+    /// Connects to one URL.
+    pub async fn connect(&self, url: &Url) -> io::Result<BoxIo> {
         let host = match url.scheme {
             Scheme::Http | Scheme::Unix => return self.open(url).await,
             Scheme::Https => &url.host,

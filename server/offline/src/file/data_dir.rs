@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kvd_core::codec::DecodeError;
 use kvd_core::snapshot::etcd::{Damage, Imported, Log, Record, Replay, Tail};
 
+use super::etcd_member::{EtcdMember, Survey};
 use super::notes::{self, Notes};
 use super::overlay::Overlay;
 use super::{FileError, READ_BYTES};
@@ -15,6 +16,8 @@ use super::{FileError, READ_BYTES};
 /// An open data directory. No etcd can use it meanwhile.
 pub(super) struct DataDir {
     root: PathBuf,
+    /// The directory of the log.
+    log: PathBuf,
     database: File,
     /// The parts that the last replay left out.
     pub(super) warnings: Vec<String>,
@@ -29,10 +32,10 @@ struct Place<'a> {
 
 impl DataDir {
     /// Opens the directory, and locks its database.
-    pub(super) fn open(root: &Path) -> Result<Self, FileError> {
+    pub(super) fn open(root: &Path, log: &Path) -> Result<Self, FileError> {
         let database = File::open(root.join("member/snap/db"))?;
         database.try_lock_shared()?;
-        Ok(Self { root: root.to_owned(), database, warnings: Vec::new() })
+        Ok(Self { root: root.to_owned(), log: log.to_owned(), database, warnings: Vec::new() })
     }
 
     /// Another handle of the database.
@@ -40,10 +43,21 @@ impl DataDir {
         self.database.try_clone()
     }
 
+    /// Describes the member whose database has this state.
+    pub(super) fn member(&self, state: &Imported) -> Result<EtcdMember, FileError> {
+        let (mut tail, mut survey) = (Tail::after(state.meta.applied.index), Survey::default());
+        read(&segments(&self.log)?, |record, place| {
+            tail.take(&record).map_err(|error| place.damaged(error))?;
+            survey.take(record);
+            Ok(())
+        })?;
+        survey.finish(&self.database, &state.meta, &tail)
+    }
+
     /// Applies the requests that the log has and the database lacks; `None` if there are none. Checks the whole log
     /// first.
     pub(super) fn replay(&mut self, state: &Imported) -> Result<Option<Replay>, FileError> {
-        let segments = segments(&self.root.join("member/wal"))?;
+        let segments = segments(&self.log)?;
         let mut tail = Tail::after(state.meta.applied.index);
         let mut notes = Notes::open(&self.root)?;
         let end = read(&segments, |record, place| {

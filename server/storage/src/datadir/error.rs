@@ -70,7 +70,8 @@ pub enum DataDirError {
     },
     /// Another program's data is in it.
     #[error(
-        "{} holds etcd data; --adopt-etcd-data takes it over and keeps etcd's files, or choose another --data-dir",
+        "{} holds etcd data; to take it over, stop etcd on all members of its cluster, and start kvd on each with \
+         --adopt-etcd-data: kvd cannot run in one cluster with etcd; or choose another --data-dir",
         root.display()
     )]
     Etcd {

@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use super::message::{Field, read};
 use crate::codec::DecodeError;
 use crate::codec::wire::Reader;
-use crate::ids::{Index, Term};
+use crate::ids::{ClusterId, Index, MemberId, Term};
 
 /// Types of records.
 const METADATA: u64 = 1;
@@ -63,7 +63,9 @@ pub enum Record {
     Commit(Index),
     /// A snapshot has all entries up to this one.
     Snapshot(Index),
-    /// Data about the member.
+    /// The member that wrote the log.
+    Owner(ClusterId, MemberId),
+    /// Data about the log itself.
     Metadata,
     /// The log ends here with an incomplete write.
     Torn,
@@ -78,6 +80,8 @@ pub struct Entry {
     pub term: Term,
     /// The request in it; `None` in an entry that changes the members, and in a new leader's first entry.
     pub request: Option<Bytes>,
+    /// The [change of the members](super::MemberChange) in it.
+    pub change: Option<Bytes>,
 }
 
 /// Reads the segments of a log, whose bytes arrive in parts of any size. Keeps at most one record.
@@ -207,10 +211,11 @@ impl Log {
             return Err(DecodeError::Checksum);
         }
         let record = match kind {
-            METADATA | CHECKSUM => Record::Metadata,
+            CHECKSUM => Record::Metadata,
+            METADATA => decode_owner(data)?,
             ENTRY => Record::Entry(decode_entry(data)?),
-            STATE => Record::Commit(decode_index(data, 3)?),
-            SNAPSHOT => Record::Snapshot(decode_index(data, 1)?),
+            STATE => Record::Commit(Index(decode_number(data, 3)?)),
+            SNAPSHOT => Record::Snapshot(Index(decode_number(data, 1)?)),
             _ => return Err(DecodeError::Contradiction("a record has an unknown type")),
         };
         self.checksum = Some(checksum);
@@ -258,24 +263,29 @@ fn decode_entry(entry: Bytes) -> Result<Entry, DecodeError> {
         }
         Ok(())
     })?;
-    let request = match kind {
-        REQUEST => (!data.is_empty()).then_some(data),
-        kind if MEMBERS.contains(&kind) && !data.is_empty() => None,
+    let (request, change) = match kind {
+        REQUEST => ((!data.is_empty()).then_some(data), None),
+        kind if MEMBERS.contains(&kind) && !data.is_empty() => (None, Some(data)),
         _ => return Err(DecodeError::Contradiction("an entry has an unknown type")),
     };
-    Ok(Entry { index: Index(index), term: Term(term), request })
+    Ok(Entry { index: Index(index), term: Term(term), request, change })
 }
 
-/// The index in this field of a message that has only small fields.
-fn decode_index(message: Bytes, in_field: u64) -> Result<Index, DecodeError> {
-    let mut index = 0;
+fn decode_owner(metadata: Bytes) -> Result<Record, DecodeError> {
+    let (member, cluster) = (decode_number(metadata.clone(), 1)?, decode_number(metadata, 2)?);
+    Ok(Record::Owner(ClusterId(cluster), MemberId(member)))
+}
+
+/// The number in this field of a message that has only small fields.
+fn decode_number(message: Bytes, in_field: u64) -> Result<u64, DecodeError> {
+    let mut found = 0;
     read(message, |field, value| {
         match (field, value) {
-            (field, Field::Number(number)) if field == in_field => index = number,
+            (field, Field::Number(number)) if field == in_field => found = number,
             (1..=3, _) => {}
             _ => return Err(DecodeError::Contradiction("a record has another one's type")),
         }
         Ok(())
     })?;
-    Ok(Index(index))
+    Ok(found)
 }

@@ -203,7 +203,7 @@ mod tests {
             let request = Some(request.item(100, &header.0).0.into());
             let before = self.replay.view();
             let index = Index(before.at().index.0 + 1);
-            self.replay.apply(Entry { index, term: Term(1), request })?;
+            self.replay.apply(Entry { index, term: Term(1), request, change: None })?;
             Ok(self.replay.view().revision() > before.revision())
         }
 
@@ -340,7 +340,8 @@ mod tests {
         // A member's report about itself, and a request of the earlier API.
         assert!(!log.apply(1301, &Message::default()) && !log.apply(2, &put("a")));
         let request = Some(Message::default().item(1400, &[]).0.into());
-        let refused = log.replay.apply(Entry { index: Index(3), term: Term(1), request });
+        let refused =
+            log.replay.apply(Entry { index: Index(3), term: Term(1), request, change: None });
         assert!(matches!(refused, Err(Fatal::Entry { .. })), "{refused:?}");
     }
 }

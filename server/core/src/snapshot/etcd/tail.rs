@@ -59,7 +59,7 @@ impl Tail {
                 self.named = self.named.max(*index);
                 Ok(())
             }
-            Record::Metadata | Record::Torn => Ok(()),
+            Record::Owner(..) | Record::Metadata | Record::Torn => Ok(()),
         }
     }
 
@@ -106,8 +106,17 @@ impl Tail {
     /// Whether the entry is in the tail, and was not replaced. The log can have it more than once.
     #[must_use]
     pub fn has(&self, entry: &Entry) -> bool {
-        let terms = self.terms.partition_point(|(first, _)| *first <= entry.index);
-        let term = terms.checked_sub(1).map(|at| self.terms[at].1);
-        entry.index <= self.last && term == Some(entry.term)
+        self.term_at(entry.index) == Some(entry.term)
+    }
+
+    /// The last entry of the tail that the log calls committed.
+    #[must_use]
+    pub fn committed(&self) -> Option<(Term, Index)> {
+        Some((self.term_at(self.committed)?, self.committed))
+    }
+
+    fn term_at(&self, index: Index) -> Option<Term> {
+        let terms = self.terms.partition_point(|(first, _)| *first <= index);
+        terms.checked_sub(1).filter(|_| index <= self.last).map(|at| self.terms[at].1)
     }
 }

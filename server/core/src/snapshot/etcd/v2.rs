@@ -104,7 +104,7 @@ mod tests {
     fn request(store: &mut V2Store, index: u64, method: &str, path: &str, flag: u64) {
         let request = Message::default().bytes(2, method.as_bytes()).bytes(3, path.as_bytes());
         let request = Some(request.number(flag, 1).0.into());
-        store.take(&Entry { index: Index(index), term: Term(1), request });
+        store.take(&Entry { index: Index(index), term: Term(1), request, change: None });
     }
 
     #[test]
