@@ -1,206 +1,141 @@
-//! Writes the cluster's backups: a snapshot at regular intervals, and between them what the log gets, every few seconds.
-//!
-//! Only the leader does this, on a thread that gives way to all others. It reads entries that are committed anyway, so a
-//! backup that cannot be written delays no write. If the log has dropped entries before they could be saved, the next
-//! snapshot comes early.
+//! Runs the writer of backups for this member, on a thread that gives way to all others.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kvd_backup::{Chain, Key, Repository, outdated};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use kvd_backup::{Content, Health, Key, Location, Member, Position, Repository, Schedule, Step};
 use kvd_config::BackupConfig;
-use kvd_core::ids::Index;
-use kvd_member::Caller;
-use kvd_member::node::Node;
+use kvd_core::command::Entry;
+use kvd_core::ids::{ClusterId, Index};
+use kvd_core::view::View;
+use kvd_member::node::journal::Journal;
+use kvd_member::node::{Backup, Node};
 use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::give_way;
-use kvd_offline::{Noted, encode};
 use kvd_telemetry::metrics::BackupMeters;
 use tokio::runtime;
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio_stream::wrappers::ReceiverStream;
 
-/// The nice value of the thread: encryption takes a processor for a second per gigabyte.
+/// The nice value of the thread: encryption takes a CPU for a second per gigabyte.
 const NICE: i32 = 10;
 
-/// Pause between two looks at the log. An entry is dated by the look that finds it.
-const LOOK: Duration = Duration::from_secs(1);
+/// How long a stop waits for the last part of the journal.
+const LAST_PART_LIMIT: Duration = Duration::from_secs(10);
 
-/// Longest time for which entries are only in memory.
-const JOURNAL_PAUSE: Duration = Duration::from_secs(10);
-
-/// Bytes of entries that are written at once, even before that time.
-const PART_BYTES: usize = 8 << 20;
-
-/// Bytes of entries that wait while the place of the backups cannot be reached. Beyond it, they stay in the log only.
-const WAITING_BYTES_MAX: usize = 64 << 20;
-
-/// Pause after a failure.
-const RETRY: Duration = Duration::from_secs(10);
-
-/// Writes backups until the member stops, if there is a place for them.
-pub(crate) fn start(
-    config: Option<&BackupConfig>,
-    node: &Arc<Node>,
-    meters: &BackupMeters,
-    shutdown: &Shutdown,
-) -> anyhow::Result<()> {
-    let Some(config) = config else { return Ok(()) };
-    let key = config.key_file.as_deref().map(Key::read).transpose()?;
-    let (node, shutdown) = (Arc::clone(node), shutdown.clone());
-    let backups = Backups { config: config.clone(), key, node, meters: meters.clone() };
-    let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-    std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
-        give_way(NICE);
-        runtime.block_on(async {
-            tokio::select! {
-                () = backups.run() => {}
-                () = shutdown.begun() => {}
-            }
-        });
-    })?;
-    Ok(())
+/// The running writer.
+pub(crate) struct Backups {
+    stop: Shutdown,
+    ended: oneshot::Receiver<()>,
 }
 
-struct Backups {
-    config: BackupConfig,
-    key: Option<Key>,
+impl Backups {
+    /// Writes backups from the time when the member is ready.
+    pub(crate) fn start(
+        config: &BackupConfig,
+        node: &Arc<Node>,
+        meters: &BackupMeters,
+    ) -> anyhow::Result<Self> {
+        let key = config.key_file.as_deref().map(Key::read).transpose()?;
+        let location = Location::new(&config.to)?;
+        let schedule = Schedule { every: config.every, kept: config.kept };
+        let source = Source { node: Arc::clone(node), meters: meters.clone() };
+        let (stop, (end, ended)) = (Shutdown::new(), oneshot::channel());
+        let (told, mut readiness) = (stop.clone(), node.readiness());
+        meters.enable();
+        source.keep_log_after(Index(0));
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
+            give_way(NICE);
+            if let Err(error) = location.make_private() {
+                let error = format!("{error:#}");
+                tracing::warn!(error, "other users of this host may be able to read backups");
+            }
+            let repository = Repository::new(location, key);
+            runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    _ready = readiness.wait_for(|ready| *ready) => {}
+                    () = told.begun() => return,
+                }
+                kvd_backup::write(&source, &repository, schedule, told.begun()).await;
+            });
+            let _nobody_waits = end.send(());
+        })?;
+        Ok(Self { stop, ended })
+    }
+
+    /// Stores the entries that the backup lacks. Call it after the last request of a client.
+    pub(crate) async fn stop(self) {
+        self.stop.begin();
+        if tokio::time::timeout(LAST_PART_LIMIT, self.ended).await.is_err() {
+            tracing::warn!("the backup lacks the last writes until the next leader stores them");
+        }
+    }
+}
+
+/// This member, as the writer needs it.
+struct Source {
     node: Arc<Node>,
     meters: BackupMeters,
 }
 
-/// Entries that are not written yet.
-struct Journal {
-    /// The last entry that was read from the log.
-    last: Index,
-    bytes: Vec<u8>,
-    /// When they are written, even if they are few.
-    due: Instant,
-}
+impl Member for Source {
+    fn cluster(&self) -> ClusterId {
+        self.node.header().cluster_id
+    }
 
-impl Backups {
-    async fn run(&self) {
-        loop {
-            let pause = if self.node.leads() {
-                self.write().await
-            } else {
-                self.meters.rest();
-                LOOK
-            };
-            tokio::time::sleep(pause).await;
+    fn leads(&self) -> bool {
+        self.node.leads() && !self.node.fence().is_raised()
+    }
+
+    fn view(&self) -> View {
+        Journal(&self.node).view()
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "backups are found by the time of day")]
+    fn now(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    async fn applied(&self, index: Index) {
+        Journal(&self.node).applied(index).await;
+    }
+
+    async fn confirm(&self) -> bool {
+        Journal(&self.node).confirm().await
+    }
+
+    async fn entries_after(&self, index: Index) -> io::Result<Option<Vec<Entry>>> {
+        // The hashes of a wrong state must not get into the backup.
+        if self.node.fence().is_raised() {
+            return Err(io::Error::other("the state of this member differs from the quorum's"));
+        }
+        Journal(&self.node).entries_after(index).await
+    }
+
+    fn keep_log_after(&self, index: Index) {
+        Journal(&self.node).keep_after(index);
+    }
+
+    async fn snapshot(&self) -> anyhow::Result<(Position, Content)> {
+        let Backup { at, revision, hash, parts } = self.node.own_backup().await?;
+        let content = ReceiverStream::new(parts).map_ok(|part| part.bytes).err_into();
+        Ok((Position { index: at.index, term: at.term, revision, hash }, content.boxed_local()))
+    }
+
+    fn report(&self, health: Option<&Health>) {
+        let Health { reaches, behind, checked, gaps, failing } =
+            health.cloned().unwrap_or_default();
+        self.meters.show(reaches, behind, checked, gaps);
+        for step in Step::ALL {
+            self.meters.failing(step.name(), failing.contains(&step));
         }
     }
 
-    /// Writes one chain. Returns the pause before the next one.
-    async fn write(&self) -> Duration {
-        match self.chain().await {
-            Ok(()) => Duration::ZERO,
-            Err(error) => {
-                self.meters.failed();
-                tracing::warn!(to = self.config.to, error = format!("{error:#}"), "no backup");
-                RETRY
-            }
-        }
+    fn failed(&self) {
+        self.meters.failed();
     }
-
-    /// Writes a snapshot, and then the journal, until the next snapshot is due or another member leads.
-    async fn chain(&self) -> anyhow::Result<()> {
-        let repository = Repository::open(&self.config.to, self.key.clone())?;
-        let due = Instant::now() + self.config.every;
-        let mut snapshot = self.node.backup(&Caller::OWN).await?;
-        // Not earlier, or the snapshot would have writes from after its time.
-        let begun = now();
-        let mut upload = repository.begin(begun, snapshot.revision.0)?;
-        while let Some(part) = snapshot.parts.recv().await {
-            let pushed = match part {
-                Ok(part) => upload.push(part.bytes).await,
-                Err(error) => Err(error.into()),
-            };
-            if let Err(error) = pushed {
-                upload.abort().await?;
-                return Err(error);
-            }
-        }
-        let mut chain = upload.finish().await?;
-        self.meters.reaches(begun);
-        repository.check(&chain).await?;
-        self.meters.checked(now());
-        tracing::info!(name = chain.name(), "wrote and checked a backup");
-        self.maintain(&repository).await?;
-        let (last, bytes) = (snapshot.at.index, Vec::new());
-        let mut journal = Journal { last, bytes, due: Instant::now() + JOURNAL_PAUSE };
-        while self.node.leads() && Instant::now() < due {
-            tokio::time::sleep(LOOK).await;
-            let time = now();
-            if !self.read(&mut journal, time).await? {
-                tracing::warn!(
-                    "the log dropped entries before they were in the backup: a snapshot follows"
-                );
-                return Ok(());
-            }
-            self.keep(&repository, &mut chain, &mut journal, time).await;
-        }
-        // The next chain begins now, so the entries do not wait any longer.
-        journal.due = Instant::now();
-        self.keep(&repository, &mut chain, &mut journal, now()).await;
-        Ok(())
-    }
-
-    /// Reads the entries that the log has got. Returns whether none is missing.
-    async fn read(&self, journal: &mut Journal, time: SystemTime) -> anyhow::Result<bool> {
-        while journal.bytes.len() < WAITING_BYTES_MAX {
-            let Some(entries) = self.node.entries_after(journal.last).await? else {
-                return Ok(false);
-            };
-            let Some(last) = entries.last() else { break };
-            journal.last = last.log_id.index;
-            for entry in entries {
-                encode(&Noted::at(time, entry), &mut journal.bytes);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Writes the entries if that is due, or if there are many. They stay if it fails.
-    async fn keep(
-        &self,
-        repository: &Repository,
-        chain: &mut Chain,
-        journal: &mut Journal,
-        time: SystemTime,
-    ) {
-        if !journal.bytes.is_empty() {
-            if Instant::now() < journal.due && journal.bytes.len() < PART_BYTES {
-                return;
-            }
-            if let Err(error) = repository.add(chain, time, &journal.bytes).await {
-                self.meters.failed();
-                let error = format!("{error:#}");
-                tracing::warn!(to = self.config.to, error, "the backup is behind");
-                return;
-            }
-            journal.bytes.clear();
-        }
-        journal.due = Instant::now() + JOURNAL_PAUSE;
-        self.meters.reaches(time);
-    }
-
-    /// Makes all chains private, and removes the outdated ones.
-    async fn maintain(&self, repository: &Repository) -> anyhow::Result<()> {
-        let oldest = now().checked_sub(self.config.kept).unwrap_or(SystemTime::UNIX_EPOCH);
-        let chains = repository.chains().await?;
-        if let Err(error) = repository.make_private(&chains) {
-            let error = format!("{error:#}");
-            tracing::warn!(error, "other users of this host may be able to read backups");
-        }
-        for chain in outdated(&chains, oldest) {
-            repository.remove(chain).await?;
-            tracing::info!(name = chain.name(), "removed an outdated backup");
-        }
-        Ok(())
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "backups are found by the time of day")]
-fn now() -> SystemTime {
-    SystemTime::now()
 }

@@ -25,8 +25,9 @@ struct Scene {
 }
 
 impl Scene {
-    fn new(members: usize, flag: &str) -> anyhow::Result<Self> {
-        let flags = ["--bcrypt-cost=4".to_owned(), flag.to_owned()];
+    fn new(members: usize, flags: &[&str]) -> anyhow::Result<Self> {
+        let flags = ["--bcrypt-cost=4"].iter().chain(flags).map(|flag| (*flag).to_owned());
+        let flags: Vec<String> = flags.collect();
         let cluster = Cluster::start_in_memory(&Program::kvd()?, members, &flags)?;
         run_all(&cluster, &["user add nobody:n"])?;
         guarded(&cluster)?;
@@ -63,7 +64,7 @@ impl Scene {
 
 #[test]
 fn a_refused_request_is_not_in_the_log() -> anyhow::Result<()> {
-    let scene = Scene::new(3, "--max-response-bytes=1000000")?;
+    let scene = Scene::new(3, &["--max-response-bytes=1000000"])?;
     scene.root.put("large", vec![0; 600_000])?;
     let put_w = |change: fn(&mut PutRequest)| {
         let mut request = put("w", 1);
@@ -114,7 +115,7 @@ fn a_refused_request_is_not_in_the_log() -> anyhow::Result<()> {
 
 #[test]
 fn a_repeated_request_gets_its_answer_after_its_right_is_gone() -> anyhow::Result<()> {
-    let scene = Scene::new(1, "--log-level=info")?;
+    let scene = Scene::new(1, &["--log-level=info"])?;
     let call = scene.by("alice", scene.with_id(1, Call::new("KV/Put", &put("w", 1)))?)?;
     ensure!(scene.ask(&call)? == DONE);
     run_all(&scene.cluster, &["--user root:r user revoke-role alice reader"])?;
@@ -127,7 +128,8 @@ fn a_repeated_request_gets_its_answer_after_its_right_is_gone() -> anyhow::Resul
 
 #[test]
 fn a_user_without_a_role_raises_no_alarm_and_grants_few_leases() -> anyhow::Result<()> {
-    let scene = Scene::new(1, "--quota-backend-bytes=500000")?;
+    // The store is far below its quota, so the member would clear the alarm within a second.
+    let scene = Scene::new(1, &["--quota-backend-bytes=500000", "--clear-space-alarm=false"])?;
     let too_large = |key| Call::new("KV/Put", &put(key, 600_000));
     for (user, key) in [("nobody", "w"), ("alice", "a")] {
         ensure!(scene.ask(&scene.by(user, too_large(key))?)?.contains("space exceeded"));

@@ -16,8 +16,6 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "anyhow",
             "bytes",
-            "crc32c",
-            "humantime",
             "kvd-bbolt",
             "kvd-config",
             "kvd-core",
@@ -72,7 +70,7 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
             "kvd-tls",
         ],
     ),
-    ("server/backup", &["kvd-offline"]),
+    ("server/backup", &["kvd-core", "kvd-offline"]),
     ("client", &["kvd-proto", "kvd-tls"]),
     ("client/tls", &[]),
     (

@@ -1,5 +1,6 @@
 //! `doctor`: what endangers a cluster, and the command that helps.
 
+mod backups;
 mod clusters;
 mod entrances;
 mod members;
@@ -20,8 +21,9 @@ use crate::print::terminal::inline;
 /// Find what endangers the cluster, and the command that helps
 ///
 /// Checks whether all endpoints belong to one cluster, whether all members answer, follow the leader and run the same
-/// version, whether another failure would stop the cluster, and whether alarms, disks, quotas, certificates, peer ports
-/// or clocks need attention. The exit code is 1 if there is a problem, and 0 if there is only advice or nothing.
+/// version, whether another failure would stop the cluster, and whether alarms, disks, quotas, backups, certificates,
+/// peer ports or clocks need attention. The exit code is 1 if there is a problem, and 0 if there is only advice or
+/// nothing.
 ///
 /// With the cluster's description, it also checks balancers and virtual addresses, as this host sees them. Run it as root,
 /// on a client and on the host that holds an address.

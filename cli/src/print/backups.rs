@@ -1,38 +1,78 @@
-//! The backups in a folder or a bucket; etcdctl has no such command.
+//! The backups in a directory or a bucket, and the result of verifying them; etcdctl has no such commands.
 
 use std::time::SystemTime;
 
 use humantime::format_rfc3339_seconds;
-use kvd_backup::Chain;
+use kvd_backup::{Span, Verified};
 use serde_json::json;
 
-use super::{Columns, size};
+use super::{Columns, size, terminal};
 
-pub(super) fn columns(chains: &[Chain]) -> Columns {
-    let row = |chain: &Chain| {
+pub(super) fn columns(spans: &[Span]) -> Columns {
+    let row = |span: &Span| {
         vec![
-            text(chain.begun),
-            text(chain.until()),
-            chain.revision.to_string(),
-            size(i64::try_from(chain.bytes).unwrap_or(i64::MAX)),
+            text(span.from),
+            text(span.to),
+            span.revision.to_string(),
+            size(i64::try_from(span.bytes).unwrap_or(i64::MAX)),
+            span.last_revision.map_or("unknown".to_owned(), |last| last.to_string()),
+            span.cluster.map_or("unknown".to_owned(), |cluster| cluster.to_string()),
+            span.history.clone(),
+            span.gap_until.map_or("complete".to_owned(), |end| format!("gap until {}", text(end))),
         ]
     };
     Columns {
-        titles: vec!["from", "to", "first revision", "size"],
-        rows: chains.iter().map(row).collect(),
+        titles: vec![
+            "from",
+            "to",
+            "first revision",
+            "size",
+            "last revision",
+            "cluster",
+            "history",
+            "journal",
+        ],
+        rows: spans.iter().map(row).collect(),
     }
 }
 
-pub(super) fn json(chains: &[Chain]) -> String {
-    let chain = |chain: &Chain| {
+pub(super) fn json(spans: &[Span]) -> String {
+    let span = |span: &Span| {
         json!({
-            "from": text(chain.begun),
-            "to": text(chain.until()),
-            "revision": chain.revision,
-            "bytes": chain.bytes,
+            "from": text(span.from),
+            "to": text(span.to),
+            "revision": span.revision,
+            "bytes": span.bytes,
+            "last_revision": span.last_revision,
+            "cluster": span.cluster.map(|cluster| cluster.to_string()),
+            "history": span.history,
+            "gap_until": span.gap_until.map(text),
         })
     };
-    json!(chains.iter().map(chain).collect::<Vec<_>>()).to_string()
+    json!(spans.iter().map(span).collect::<Vec<_>>()).to_string()
+}
+
+pub(super) fn verified_columns(all: &[Verified]) -> Columns {
+    let row = |one: &Verified| {
+        let result = match (&one.fault, one.hashes) {
+            (Some(fault), _) => terminal::inline(fault),
+            (None, 0) => "ok, but this format has no hashes of the journal".to_owned(),
+            (None, hashes) => format!("ok: {hashes} recorded hashes match"),
+        };
+        vec![one.history.clone(), text(one.time), one.revision.to_string(), result]
+    };
+    Columns {
+        titles: vec!["history", "time", "revision", "result"],
+        rows: all.iter().map(row).collect(),
+    }
+}
+
+pub(super) fn verified_json(all: &[Verified]) -> String {
+    let one = |Verified { history, revision, time, hashes, fault }: &Verified| {
+        let time = text(*time);
+        json!({ "history": history, "time": time, "revision": revision, "hashes": hashes, "fault": fault })
+    };
+    json!(all.iter().map(one).collect::<Vec<_>>()).to_string()
 }
 
 fn text(time: SystemTime) -> String {
@@ -43,14 +83,28 @@ fn text(time: SystemTime) -> String {
 mod tests {
     use super::*;
 
+    /// Scripts read the first four columns of release a91b04f.
     #[test]
     fn a_backup_is_a_line() {
-        let begun = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000);
-        let chain =
-            Chain { begun, revision: 7, has_snapshot: true, parts: Vec::new(), bytes: 1_500_000 };
+        let from = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000);
+        let span = [Span {
+            history: "0a".to_owned(),
+            cluster: None,
+            from,
+            to: from,
+            revision: 7,
+            last_revision: Some(9),
+            bytes: 1_500_000,
+            gap_until: Some(from),
+        }];
         let time = "2023-11-14T22:13:20Z";
-        assert_eq!(columns(std::slice::from_ref(&chain)).rows, [[time, time, "7", "1.5 MB"]]);
-        let json: serde_json::Value = serde_json::from_str(&json(&[chain])).unwrap();
-        assert_eq!(json, json!([{ "from": time, "to": time, "revision": 7, "bytes": 1_500_000 }]));
+        let gap = format!("gap until {time}");
+        assert_eq!(columns(&span).rows, [[time, time, "7", "1.5 MB", "9", "unknown", "0a", &gap]]);
+        let json: serde_json::Value = serde_json::from_str(&json(&span)).unwrap();
+        let expected = json!([{
+            "from": time, "to": time, "revision": 7, "bytes": 1_500_000,
+            "last_revision": 9, "cluster": null, "history": "0a", "gap_until": time,
+        }]);
+        assert_eq!(json, expected);
     }
 }

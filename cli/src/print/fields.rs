@@ -69,6 +69,7 @@ pub(super) fn print(reply: &Reply, hex: bool) -> String {
         | Reply::Leader { .. }
         | Reply::Progress(_)
         | Reply::Backups(_)
+        | Reply::Verified(_)
         | Reply::Downgrade { .. } => {}
         Reply::Statuses(list) => list.iter().for_each(|at| out.status(at)),
         Reply::Hashes(list) => list.iter().for_each(|at| out.hash(at)),

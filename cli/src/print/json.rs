@@ -70,7 +70,8 @@ pub(super) fn print(reply: &Reply, hex: bool) -> String {
         })),
         Reply::Healths(list) => array(list.iter().map(health)),
         Reply::Progress(reply) => progress::json(reply),
-        Reply::Backups(chains) => backups::json(chains),
+        Reply::Backups(spans) => backups::json(spans),
+        Reply::Verified(all) => backups::verified_json(all),
         Reply::FileHash(hash) => Object::new()
             .raw("hash", hash.hash.to_string())
             .raw("hashRevision", hash.hash_revision.to_string())

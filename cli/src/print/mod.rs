@@ -17,7 +17,7 @@ use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use kvd_backup::Chain;
+use kvd_backup::{Span, Verified};
 use kvd_client::proto::etcdserverpb::{
     AlarmResponse, DeleteRangeResponse, DowngradeResponse, HashKvResponse, LeaseGrantResponse,
     LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
@@ -107,7 +107,9 @@ pub(crate) enum Reply {
     },
     /// The hash of a file's history.
     FileHash(KvHash),
-    Backups(Vec<Chain>),
+    Backups(Vec<Span>),
+    /// The results of replaying them.
+    Verified(Vec<Verified>),
 }
 
 /// The status of the member at an endpoint.
@@ -170,7 +172,8 @@ impl Reply {
             | Self::Healths(_)
             | Self::Snapshot { .. }
             | Self::FileHash(_)
-            | Self::Backups(_) => Vec::new(),
+            | Self::Backups(_)
+            | Self::Verified(_) => Vec::new(),
         }
     }
 }
@@ -223,7 +226,8 @@ fn columns(reply: &Reply) -> Option<Columns> {
         Reply::Progress(reply) => progress::columns(reply),
         Reply::Snapshot { checked, version } => snapshot_columns(checked, version.as_deref()),
         Reply::FileHash(hash) => file_hash_columns(hash),
-        Reply::Backups(chains) => backups::columns(chains),
+        Reply::Backups(spans) => backups::columns(spans),
+        Reply::Verified(all) => backups::verified_columns(all),
         _ => return None,
     };
     columns.rows.iter_mut().flatten().for_each(|cell| *cell = terminal::inline(&*cell));

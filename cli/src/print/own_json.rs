@@ -61,6 +61,7 @@ pub(super) fn print(reply: &Reply) -> String {
         Reply::Healths(_)
         | Reply::Progress(_)
         | Reply::Backups(_)
+        | Reply::Verified(_)
         | Reply::Snapshot { .. }
         | Reply::FileHash(_) => {
             return super::json::print(reply, false);

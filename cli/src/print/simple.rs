@@ -71,6 +71,7 @@ pub(super) fn print(reply: &Reply, shown: Shown) -> Vec<u8> {
         | Reply::Hashes(_)
         | Reply::Progress(_)
         | Reply::Backups(_)
+        | Reply::Verified(_)
         | Reply::FileHash(_)
         | Reply::Snapshot { .. } => {
             for row in columns(reply).map(|columns| columns.rows).unwrap_or_default() {

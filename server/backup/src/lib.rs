@@ -1,20 +1,27 @@
-//! Backups that a cluster writes by itself: snapshots, and the log between them, in a folder or in an object store.
+//! Backups that a cluster writes by itself, to a directory or an object store, and point-in-time recovery from them.
 //!
 //! ```text
-//!   2026-12-24T04-43-18.250Z_r1207/   a chain, named by the moment and the revision of its snapshot
-//!     snapshot.db                     a database of etcd with its SHA-256, as `kvctl snapshot save` writes it
-//!     journal-00000000_2026-…Z.log    the entries that followed, up to this time
-//!     journal-00000001_2026-…Z.log
+//!   plan/        pure: file names -> histories -> the files that a restore reads, and those that may be deleted
+//!   writer       the leader's schedule: snapshots, and the journal of all log entries between them
+//!   recovery     replays the files that the plan names, and compares the result with the recorded hashes
+//!   repository   encrypted and resumable transfers of files, over a `store/`
 //! ```
 //!
-//! A chain depends on no other one, so a new leader begins a new chain, and old chains can be removed one by one. Any
-//! moment since a chain's snapshot comes back by applying the entries of its journal to the snapshot.
+//! The names of the files carry all that the plan needs; `plan/name.rs` shows them. No file is ever changed, so a write
+//! with an unknown outcome can only leave a second, overlapping part.
 
-mod chain;
-mod private;
+pub mod entries;
+mod part;
+mod plan;
+mod recovery;
 mod repository;
 mod seal;
+mod store;
+mod writer;
 
-pub use self::chain::{Chain, Part, choose, outdated};
-pub use self::repository::{Repository, Upload};
+pub use self::plan::{Moment, PRECISION, Position, Span};
+pub use self::recovery::{Recovered, Request, Verified};
+pub use self::repository::Repository;
 pub use self::seal::Key;
+pub use self::store::{Chunks, Location, Object, Store, Wanted};
+pub use self::writer::{Content, Health, Member, Schedule, Step, write};

@@ -1,261 +1,234 @@
-//! The place of the backups: a folder, or a bucket of an object store that speaks S3's protocol.
+//! Transfers the files of backups: encrypted if there is a key, in chunks if they are large, and resumed if a download
+//! breaks off.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::SystemTime;
+use std::io::{self, ErrorKind};
+use std::pin::pin;
+use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt as _, TryStreamExt as _};
-use object_store::aws::AmazonS3Builder;
-use object_store::buffered::BufWriter;
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _};
-use ring::digest;
-use tokio::io::AsyncWriteExt as _;
-use url::Url;
+use futures_util::{Stream, TryStreamExt as _};
+use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 
-use crate::chain::{Chain, Part, SNAPSHOT};
-use crate::private;
 use crate::seal::{Key, Opener, Sealer};
+use crate::store::{Location, Store};
 
-/// Bytes of the SHA-256 at the end of a snapshot.
-const HASH_BYTES: usize = 32;
+/// The end of the name of a file with the id of an upload. `object_store` cannot list uploads, so only this file lets
+/// the next leader abort one.
+const UPLOAD: &str = "#upload";
 
-/// A place with backups.
-#[derive(Clone, Debug)]
-pub struct Repository {
-    store: Arc<dyn ObjectStore>,
-    root: Path,
-    /// The folder, unless this is an object store.
-    folder: Option<PathBuf>,
+/// Attempts in a row to read a file that may fail without bringing any bytes.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Backoff after the first of them; it doubles.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+/// Bytes of a file that is read into memory. A part has at most what the log holds.
+const WHOLE_BYTES_MAX: usize = 2 << 30;
+
+/// A location with backups.
+pub struct Repository<S = Location> {
+    pub(crate) store: S,
     key: Option<Key>,
 }
 
-impl Repository {
-    /// Opens `file:///folder` or `s3://bucket/folder`. The variables `AWS_…` say how to reach the object store.
-    pub fn open(url: &str, key: Option<Key>) -> anyhow::Result<Self> {
-        let parsed = Url::parse(url).with_context(|| format!("{url:?} is not a URL"))?;
-        let (store, root, folder): (Arc<dyn ObjectStore>, _, _) = match parsed.scheme() {
-            "file" => {
-                let folder = parsed.to_file_path();
-                let folder = folder.map_err(|()| anyhow!("{url:?} has no path on this host"))?;
-                // Only its owner may read a new folder, because backups contain every stored secret.
-                private::create(&folder)?;
-                let files = LocalFileSystem::new_with_prefix(&folder)?;
-                let files = files.with_fsync(true).with_automatic_cleanup(true);
-                (Arc::new(files), Path::default(), Some(folder))
-            }
-            "s3" => {
-                use_ring();
-                let bucket = AmazonS3Builder::from_env().with_url(url).build()?;
-                (Arc::new(bucket), Path::from_url_path(parsed.path())?, None)
-            }
-            other => bail!("{url:?} must begin with file:// or s3://, not {other}://"),
-        };
-        Ok(Self { store, root, folder, key })
+/// Why a file cannot be used.
+#[derive(Debug)]
+pub(crate) enum ReadError {
+    /// The file at this path is missing or wrong, so another attempt would not help.
+    Damaged(String, anyhow::Error),
+    /// Anything else.
+    Failed(anyhow::Error),
+}
+
+impl ReadError {
+    pub(crate) fn damaged(path: &str, reason: impl Into<anyhow::Error>) -> Self {
+        Self::Damaged(path.to_owned(), reason.into())
     }
 
-    /// All chains, the oldest first.
-    pub async fn chains(&self) -> anyhow::Result<Vec<Chain>> {
-        let mut chains: Vec<Chain> = Vec::new();
-        let mut files: Vec<_> = self.store.list(Some(&self.root)).try_collect().await?;
-        files.sort_by(|one, other| one.location.cmp(&other.location));
-        for file in files {
-            let Some(mut names) = file.location.prefix_match(&self.root) else { continue };
-            let (Some(folder), Some(name)) = (names.next(), names.next()) else { continue };
-            let Some(chain) = Chain::parse(folder.as_ref()) else { continue };
-            if chains.last().is_none_or(|last| last.name() != chain.name()) {
-                chains.push(chain);
-            }
-            let Some(chain) = chains.last_mut() else { continue };
-            chain.bytes += file.size;
-            chain.has_snapshot |= name.as_ref() == SNAPSHOT;
-            chain.parts.extend(Part::parse(name.as_ref()));
+    pub(crate) fn into_error(self) -> anyhow::Error {
+        match self {
+            Self::Damaged(path, reason) => reason.context(path),
+            Self::Failed(error) => error,
         }
-        chains.sort_by_key(|chain| chain.begun);
-        Ok(chains)
+    }
+}
+
+impl From<anyhow::Error> for ReadError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl<S: Store> Repository<S> {
+    /// With a key, all files with data are encrypted.
+    pub fn new(store: S, key: Option<Key>) -> Self {
+        Self { store, key }
     }
 
-    /// Begins a chain by its snapshot.
-    pub fn begin(&self, begun: SystemTime, revision: i64) -> anyhow::Result<Upload> {
-        let chain = Chain::new(begun, revision);
-        let writer = BufWriter::new(Arc::clone(&self.store), self.place(&chain, SNAPSHOT));
-        let (sealer, head) = match &self.key {
-            Some(key) => Some(Sealer::begin(key)?).unzip(),
-            None => (None, None),
-        };
-        let folder = self.create_folder(&chain)?;
-        Ok(Upload { chain, folder, writer, sealer, head: head.unwrap_or_default() })
+    /// Stores a file whose name says everything.
+    pub(crate) async fn mark(&self, path: &str) -> anyhow::Result<()> {
+        self.store.put(path, Bytes::new()).await.with_context(|| format!("writing {path}"))
     }
 
-    /// Adds a part to the journal of a chain. After an error it can be tried again.
-    pub async fn add(
+    /// Stores a file. If this future is dropped, [`Repository::remove`] can clear the rest.
+    pub(crate) async fn write(
         &self,
-        chain: &mut Chain,
-        until: SystemTime,
-        journal: &[u8],
+        path: &str,
+        content: impl Stream<Item = anyhow::Result<Bytes>>,
     ) -> anyhow::Result<()> {
-        let number = chain.parts.last().map_or(0, |part| part.number + 1);
-        let part = Part { number, until };
-        let content = match &self.key {
-            Some(key) => {
-                let (mut sealer, head) = Sealer::begin(key)?;
-                [head, sealer.push(journal)?, sealer.finish()?].concat()
+        let mut upload = Upload { store: &self.store, path, id: None, receipts: Vec::new() };
+        let written = self.send(&mut upload, content).await;
+        if let Some(id) = upload.id
+            && (written.is_ok() || self.store.abort(path, &id).await.is_ok())
+        {
+            let _listed_as_unfinished = self.store.delete(&format!("{path}{UPLOAD}")).await;
+        }
+        written.with_context(|| format!("writing {path}"))
+    }
+
+    async fn send(
+        &self,
+        upload: &mut Upload<'_, S>,
+        content: impl Stream<Item = anyhow::Result<Bytes>>,
+    ) -> anyhow::Result<()> {
+        let (mut sealer, head) = self.key.as_ref().map(Sealer::begin).transpose()?.unzip();
+        let (mut waiting, mut content) =
+            (BytesMut::from(&head.unwrap_or_default()[..]), pin!(content));
+        while let Some(bytes) = content.try_next().await? {
+            match &mut sealer {
+                Some(sealer) => waiting.extend_from_slice(&sealer.push(&bytes)?),
+                None => waiting.extend_from_slice(&bytes),
             }
-            None => journal.to_vec(),
-        };
-        let folder = self.create_folder(chain)?;
-        self.store.put(&self.place(chain, &part.name()), content.into()).await?;
-        folder.restrict(&part.name());
-        chain.parts.push(part);
-        Ok(())
+            while waiting.len() > S::CHUNK_BYTES {
+                upload.append(waiting.split_to(S::CHUNK_BYTES).freeze()).await?;
+            }
+        }
+        waiting.extend_from_slice(&sealer.map(Sealer::finish).transpose()?.unwrap_or_default());
+        Ok(upload.finish(waiting.freeze()).await?)
     }
 
-    /// The entries in a part of a chain's journal.
-    pub async fn journal(&self, chain: &Chain, part: Part) -> anyhow::Result<Bytes> {
-        let mut journal = BytesMut::new();
-        self.read(&self.place(chain, &part.name()), |bytes| {
-            journal.extend_from_slice(bytes);
-            Ok(())
-        })
-        .await?;
-        Ok(journal.freeze())
-    }
-
-    /// Passes the snapshot of a chain to `take`, piece by piece.
-    pub async fn snapshot(
+    /// Passes a file to `take`, chunk by chunk.
+    pub(crate) async fn read(
         &self,
-        chain: &Chain,
-        take: impl FnMut(&[u8]) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        self.read(&self.place(chain, SNAPSHOT), take).await
+        path: &str,
+        mut take: impl FnMut(&[u8]) -> anyhow::Result<()>,
+    ) -> Result<(), ReadError> {
+        let mut opener = Opener::new(self.key.clone());
+        let mut open = |bytes: &[u8]| {
+            Ok(take(&opener.push(bytes).map_err(|error| ReadError::damaged(path, error))?)?)
+        };
+        self.download(path, &mut open).await?;
+        Ok(take(&opener.finish().map_err(|error| ReadError::damaged(path, error))?)?)
+    }
+
+    async fn download(
+        &self,
+        path: &str,
+        take: &mut impl FnMut(&[u8]) -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
+        let (mut offset, mut failures, mut chunks) = (0, 0, None);
+        loop {
+            let next = async {
+                let chunks = match &mut chunks {
+                    Some(chunks) => chunks,
+                    none => none.insert(self.store.get(path, offset).await?),
+                };
+                chunks.try_next().await
+            };
+            match next.await {
+                Ok(None) => return Ok(()),
+                Ok(Some(chunk)) => {
+                    (offset, failures) = (offset + chunk.len() as u64, 0);
+                    take(&chunk)?;
+                }
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    return Err(ReadError::damaged(path, anyhow!("it is missing")));
+                }
+                Err(error) if failures + 1 == ATTEMPTS_MAX => {
+                    return Err(anyhow!(error).context(format!("reading {path}")).into());
+                }
+                Err(_) => {
+                    tokio::time::sleep(BACKOFF * (1 << failures)).await;
+                    (chunks, failures) = (None, failures + 1);
+                }
+            }
+        }
+    }
+
+    /// Reads a file into memory.
+    pub(crate) async fn read_whole(&self, path: &str) -> Result<Bytes, ReadError> {
+        let mut whole = BytesMut::new();
+        self.read(path, |bytes| append(&mut whole, bytes)).await?;
+        Ok(whole.freeze())
     }
 
     /// Reads a snapshot back, and compares its content with its SHA-256.
-    pub async fn check(&self, chain: &Chain) -> anyhow::Result<()> {
-        let mut hash = digest::Context::new(&digest::SHA256);
-        let mut end = BytesMut::new();
-        self.snapshot(chain, |bytes| {
+    pub(crate) async fn check(&self, path: &str) -> Result<(), ReadError> {
+        let (mut hash, mut end) = (digest::Context::new(&SHA256), BytesMut::new());
+        self.read(path, |bytes| {
             end.extend_from_slice(bytes);
-            let content = end.split_to(end.len().saturating_sub(HASH_BYTES));
-            hash.update(&content);
+            hash.update(&end.split_to(end.len().saturating_sub(SHA256_OUTPUT_LEN)));
             Ok(())
         })
         .await?;
-        let is_whole = hash.finish().as_ref() == &end[..];
-        ensure!(is_whole, "the SHA-256 of {} does not match its content", chain.name());
-        Ok(())
-    }
-
-    /// Removes a chain. Its snapshot goes first, because the journal is useless without it.
-    pub async fn remove(&self, chain: &Chain) -> anyhow::Result<()> {
-        if chain.has_snapshot {
-            self.store.delete(&self.place(chain, SNAPSHOT)).await?;
-        }
-        for part in &chain.parts {
-            self.store.delete(&self.place(chain, &part.name())).await?;
-        }
-        Ok(())
-    }
-
-    /// Takes the permissions of the host's other users from all chains, also from those that release a91b04f wrote. The
-    /// folder that has the chains may be shared, so it keeps its mode.
-    pub fn make_private(&self, chains: &[Chain]) -> anyhow::Result<()> {
-        let Some(folder) = &self.folder else { return Ok(()) };
-        // One chain of another owner must not leave the later ones open.
-        let results: Vec<_> =
-            chains.iter().map(|chain| private::restrict_all(&folder.join(chain.name()))).collect();
-        results.into_iter().collect()
-    }
-
-    fn create_folder(&self, chain: &Chain) -> anyhow::Result<ChainFolder> {
-        let folder = self.folder.as_ref().map(|folder| folder.join(chain.name()));
-        folder.as_deref().map(private::create).transpose()?;
-        Ok(ChainFolder(folder))
-    }
-
-    fn place(&self, chain: &Chain, name: &str) -> Path {
-        self.root.clone().join(chain.name()).join(name)
-    }
-
-    async fn read(
-        &self,
-        place: &Path,
-        mut take: impl FnMut(&[u8]) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let reading = async {
-            let mut opener = Opener::new(self.key.clone());
-            let mut pieces = self.store.get(place).await?.into_stream();
-            while let Some(piece) = pieces.next().await {
-                take(&opener.push(&piece?)?)?;
+        match hash.finish().as_ref() == end {
+            true => Ok(()),
+            false => {
+                Err(ReadError::damaged(path, anyhow!("its SHA-256 does not match its content")))
             }
-            take(&opener.finish()?)
-        };
-        reading.await.with_context(|| format!("reading {place}"))
-    }
-}
-
-/// Sets the cryptography of the HTTP client, unless the process has chosen one before.
-#[expect(
-    deprecated,
-    reason = "it lacks algorithms that resist quantum computers, as the rest of our TLS does"
-)]
-fn use_ring() {
-    let _chosen_before = rustls::crypto::ring::default_provider().install_default();
-}
-
-/// The folder of a chain while a file is written into it; nothing in an object store.
-struct ChainFolder(Option<PathBuf>);
-
-impl ChainFolder {
-    /// A file system without modes must not stop backups; [`Repository::make_private`] reports it.
-    fn restrict(&self, name: &str) {
-        let _unsupported = self.0.as_ref().map(|folder| private::restrict(&folder.join(name)));
-    }
-}
-
-/// Removes the folder if it has stayed empty.
-impl Drop for ChainFolder {
-    fn drop(&mut self) {
-        let _has_files = self.0.as_ref().map(std::fs::remove_dir);
-    }
-}
-
-/// A snapshot that is being written. It appears only when it is complete.
-pub struct Upload {
-    chain: Chain,
-    folder: ChainFolder,
-    writer: BufWriter,
-    sealer: Option<Sealer>,
-    /// The first bytes of an encrypted file, until they are written.
-    head: Vec<u8>,
-}
-
-impl Upload {
-    /// Adds bytes.
-    pub async fn push(&mut self, bytes: Bytes) -> anyhow::Result<()> {
-        self.writer.write_all(&std::mem::take(&mut self.head)).await?;
-        match &mut self.sealer {
-            Some(sealer) => self.writer.write_all(&sealer.push(&bytes)?).await?,
-            None => self.writer.put(bytes).await?,
         }
+    }
+
+    /// Deletes a file, and the upload that it names.
+    pub(crate) async fn remove(&self, path: &str) -> anyhow::Result<()> {
+        let removed = async {
+            if let Some(file) = path.strip_suffix(UPLOAD) {
+                let mut id = BytesMut::new();
+                match self.download(path, &mut |bytes| Ok(append(&mut id, bytes)?)).await {
+                    Ok(()) => self.store.abort(file, &String::from_utf8_lossy(&id)).await?,
+                    Err(ReadError::Damaged(..)) => {}
+                    Err(ReadError::Failed(error)) => return Err(error),
+                }
+            }
+            Ok(self.store.delete(path).await?)
+        };
+        removed.await.with_context(|| format!("deleting {path}"))
+    }
+}
+
+fn append(whole: &mut BytesMut, bytes: &[u8]) -> anyhow::Result<()> {
+    ensure!(whole.len() + bytes.len() <= WHOLE_BYTES_MAX, "a file has more than 2 GiB");
+    whole.extend_from_slice(bytes);
+    Ok(())
+}
+
+/// A file that is being stored.
+struct Upload<'a, S> {
+    store: &'a S,
+    path: &'a str,
+    /// `None` as long as one request can store the file.
+    id: Option<String>,
+    receipts: Vec<String>,
+}
+
+impl<S: Store> Upload<'_, S> {
+    async fn append(&mut self, chunk: Bytes) -> io::Result<()> {
+        let id = match &mut self.id {
+            Some(id) => id,
+            none => {
+                let id = none.insert(self.store.begin(self.path).await?);
+                self.store.put(&format!("{}{UPLOAD}", self.path), id.clone().into()).await?;
+                id
+            }
+        };
+        self.receipts.push(self.store.append(self.path, id, self.receipts.len(), chunk).await?);
         Ok(())
     }
 
-    /// Completes the snapshot, and returns its chain.
-    pub async fn finish(mut self) -> anyhow::Result<Chain> {
-        if let Some(sealer) = self.sealer.take() {
-            self.writer.write_all(&sealer.finish()?).await?;
-        }
-        self.writer.shutdown().await?;
-        self.folder.restrict(SNAPSHOT);
-        Ok(Chain { has_snapshot: true, ..self.chain })
-    }
-
-    /// Removes what was written.
-    pub async fn abort(mut self) -> anyhow::Result<()> {
-        Ok(self.writer.abort().await?)
+    async fn finish(&mut self, rest: Bytes) -> io::Result<()> {
+        let Some(id) = self.id.clone() else { return self.store.put(self.path, rest).await };
+        self.append(rest).await?;
+        self.store.complete(self.path, &id, std::mem::take(&mut self.receipts)).await
     }
 }

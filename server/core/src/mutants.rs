@@ -159,6 +159,41 @@ mutants! {
     PastNeedsNothing = "past-needs-nothing",
     /// A watch that starts below the compaction mark silently starts at the mark, instead of being cancelled.
     CompactedSkipped = "compacted-skipped",
+
+    // Backups.
+
+    /// A restore goes on after a missing part of the journal: it gives a state that never existed.
+    GapSkipped = "gap-skipped",
+    /// A part of the journal is used without a check of its SHA-256.
+    PartUnchecked = "part-unchecked",
+    /// A replayed state is not compared with the hashes that the cluster recorded.
+    HashesUncompared = "hashes-uncompared",
+    /// A restore gives up at a damaged snapshot, although an older one reaches the moment.
+    OlderChainUnused = "older-chain-unused",
+    /// A restore to a time after the backup's end gives the older state at that end.
+    TimeBeyondEndAccepted = "time-beyond-end-accepted",
+    /// An entry counts as written when a restarted member first saw it: a restore to a time loses acknowledged writes.
+    LateDateTrusted = "late-date-trusted",
+    /// Of several histories, a restore takes the newest: a rehearsal hides the real backup.
+    NewestHistoryAssumed = "newest-history-assumed",
+    /// A leader takes any history with its cluster's id for its own.
+    HistoryByClusterId = "history-by-cluster-id",
+    /// A cluster whose disks were set back continues the history that it has lost.
+    RollbackUnnoticed = "rollback-unnoticed",
+    /// The age of backups follows the time of day: a clock that is ahead deletes them.
+    RetentionByWallClock = "retention-by-wall-clock",
+    /// A new leader begins the journal at its own snapshot: the last writes of its predecessor are in no part.
+    JournalNotContinued = "journal-not-continued",
+    /// A member that stops writes no last part.
+    LastPartSkipped = "last-part-skipped",
+    /// A part whose upload failed counts as stored.
+    FailedPutAssumed = "failed-put-assumed",
+    /// If outdated files cannot be deleted, the journal ends.
+    CleanupStopsJournal = "cleanup-stops-journal",
+    /// The chunks of an interrupted snapshot stay for ever.
+    UploadsLeftBehind = "uploads-left-behind",
+    /// The metrics show no gap in the journal.
+    GapUnreported = "gap-unreported",
 }
 
 /// Whether this fault is active. Without the feature it never is, and its code is not even compiled.

@@ -219,6 +219,11 @@ impl Capture {
         &self.meta
     }
 
+    /// The captured state.
+    pub fn view(&self) -> &View {
+        &self.blocks.view
+    }
+
     /// The revision that the receiver must have; `None` if everything is sent.
     pub fn base(&self) -> Option<Revision> {
         self.base

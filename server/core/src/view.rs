@@ -11,6 +11,8 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
 use crate::auth::Auth;
+use crate::checkpoint::Table;
+use crate::codec::encode_auth;
 use crate::command::{AlarmKind, ClusterVersion, Membership, RangeQuery, Txn};
 use crate::event::{Event, EventKind, KeyValue};
 use crate::ids::{ChangeId, LeaseId, LogId, MemberId, Revision};
@@ -25,7 +27,7 @@ use crate::mvcc::{Shared, hash, txn};
 use crate::outcome::{EncodedKvs, EncodedRange, Fatal, RangeAnswer, Rejection, TxnAnswer};
 use crate::pieces::KvPieces;
 use crate::sessions::{RequestCounts, SharedSessions};
-use crate::tables::{Members, Tables};
+use crate::tables::{Members, Tables, row_hash};
 
 pub use crate::mvcc::hash::KvHash;
 use crate::mvcc::history::Run;
@@ -271,6 +273,14 @@ impl View {
     /// The continuous hashes after the last entry that it includes.
     pub fn state_hash(&self) -> StateHash {
         self.parts.hash
+    }
+
+    /// One hash of the state as a file for operators has it: without the secret of tokens.
+    pub fn file_hash(&self) -> u64 {
+        let (StateHash { live, history }, mut auth) = (self.parts.hash, Auth::clone(self.auth()));
+        let live = live.wrapping_sub(row_hash(Table::Auth, &[], &encode_auth(&auth)));
+        auth.forget_token_key();
+        live.wrapping_add(row_hash(Table::Auth, &[], &encode_auth(&auth))) ^ history.rotate_left(32)
     }
 
     /// The members table.

@@ -146,6 +146,9 @@ pub(crate) const COMPACTION_BLOCKED_TOLD_AFTER: Duration = Duration::from_secs(6
 /// purged.
 pub(crate) const LOG_BYTES_MAX: u64 = 5 << 28;
 
+/// The most bytes of log kept because the journal of the backup lacks them.
+pub(crate) const LOG_RETAINED_FOR_BACKUP_BYTES: u64 = 256 << 20;
+
 /// The most bytes of log kept while a snapshot is sent to a peer that will need the entries after it.
 pub(crate) const LOG_RETAINED_FOR_SNAPSHOT_BYTES: u64 = 1 << 30;
 

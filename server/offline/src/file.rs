@@ -23,7 +23,7 @@ use kvd_core::outcome::{Fatal, Rejection};
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::etcd::{Damage, Import, Imported, Release, Replay};
 use kvd_core::snapshot::stream_file::{self, HEAD_BYTES, Head, HeadError};
-use kvd_core::view::{Access, KvHash};
+use kvd_core::view::{Access, KvHash, View};
 use ring::digest;
 
 use self::data_dir::DataDir;
@@ -208,12 +208,15 @@ impl SnapshotFile<File> {
 }
 
 impl SnapshotFile<File> {
-    /// Applies the next entry of the log to the state, which must be one of ours that was checked before. Returns the new
-    /// revision.
-    pub(crate) fn follow(&mut self, entry: &Entry) -> Result<Revision, FileError> {
-        let replay = self.replay()?;
-        replay.follow(entry)?;
-        Ok(replay.view().revision())
+    /// The state of a database that was checked before.
+    pub fn view(&mut self) -> Result<View, FileError> {
+        Ok(self.replay()?.view())
+    }
+
+    /// Applies the next entry of kvd's log to that state, and returns the new one.
+    pub fn follow(&mut self, entry: &Entry) -> Result<View, FileError> {
+        self.replay()?.follow(entry)?;
+        self.view()
     }
 
     /// The version of etcd's database format; `None` if the file does not name it.

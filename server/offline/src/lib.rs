@@ -3,16 +3,12 @@
 //!
 //! A restore parses the member's flags like the member itself, so that the restored member starts with the same flags.
 
-mod entries;
 mod file;
-mod journal;
 mod lease_times;
 mod restore;
 mod storage_version;
 
-pub use self::entries::{Noted, decode, encode};
 pub use self::file::{Checked, EtcdMember, FileError, Position, Seat, SnapshotFile};
-pub use self::journal::{Journal, Moment};
 pub use self::lease_times::note_lease_times;
-pub use self::restore::{Restore, Restored, begin_log, restore, write_first_state};
+pub use self::restore::{Restore, Restored, begin_log, restore, restore_from, write_first_state};
 pub use self::storage_version::{EtcdDatabase, StorageVersion};

@@ -29,7 +29,6 @@ use kvd_storage::sled_store::{SledStore, StoreOptions};
 use rand::TryRng as _;
 
 use super::file::SnapshotFile;
-use super::journal::Journal;
 
 /// Size of the first log segment, which holds only a vote and the start of the log. The member creates larger ones.
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -42,8 +41,6 @@ const PIECES_AHEAD: usize = 256;
 pub struct Restore {
     /// The snapshot file.
     pub file: PathBuf,
-    /// The entries that followed the snapshot, if the state of a later moment is wanted.
-    pub journal: Option<Journal>,
     /// The data directory to create; by default, the one that the flags determine.
     pub data_dir: Option<PathBuf>,
     /// The flags with which the member will be started: `--name=m1`, `--initial-cluster=…`.
@@ -52,6 +49,13 @@ pub struct Restore {
     pub skip_hash_check: bool,
     /// Number added to the revision; older revisions are then compacted. Zero keeps the revision and the history.
     pub revisions_skipped: i64,
+}
+
+impl Restore {
+    /// Refuses wrong flags, before the time for reading a snapshot is spent.
+    pub fn check(&self) -> anyhow::Result<()> {
+        member_flags(self)?.wal_dir.as_deref().map_or(Ok(()), check_empty)
+    }
 }
 
 /// The result of a restore.
@@ -71,18 +75,17 @@ pub struct Restored {
 
 /// Creates a data directory from a snapshot.
 pub fn restore(options: &Restore) -> anyhow::Result<Restored> {
+    options.check()?;
+    let name = options.file.display();
+    let mut file = SnapshotFile::open(&options.file).with_context(|| name.to_string())?;
+    file.check(!options.skip_hash_check).with_context(|| name.to_string())?;
+    restore_from(file, options)
+}
+
+/// Creates a data directory from a state that was checked, instead of the options' file.
+pub fn restore_from(mut file: SnapshotFile<File>, options: &Restore) -> anyhow::Result<Restored> {
     let config = member_flags(options)?;
     let data_dir = options.data_dir.clone().unwrap_or_else(|| config.data_dir.clone());
-    let name = options.file.display();
-    if let Some(wal_dir) = &config.wal_dir {
-        check_empty(wal_dir)?;
-    }
-    let mut file = SnapshotFile::open(&options.file).with_context(|| name.to_string())?;
-    let checked = file.check(!options.skip_hash_check).with_context(|| name.to_string())?;
-    if let Some(journal) = &options.journal {
-        journal.continue_from(&mut file, checked.revision)?;
-    }
-
     let existed = data_dir.exists();
     DirBuilder::new()
         .recursive(true)

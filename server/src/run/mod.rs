@@ -33,9 +33,10 @@ use self::adopt::Adopted;
 use self::encryption::Encryption;
 use self::ports::Ports;
 use self::world::{Shared, open_world};
+use crate::backups::Backups;
 use crate::listen::{self, ConnectionLimits, Endpoint, Guard};
+use crate::service;
 use crate::service::convert::maintenance::quota_bytes;
-use crate::{backups, service};
 
 /// Maximum time for a stop. Beyond it the process ends anyway, because a device may hang.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
@@ -89,7 +90,8 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         let metrics = Arc::new(metrics(&config, &node, &meters));
         let stop_listening = Shutdown::new();
         let mut serving = ports.serve(&config, &node, &metrics, &shutdown, &stop_listening)?;
-        backups::start(config.backup.as_ref(), &node, &meters.backups, &shutdown)?;
+        let backups = config.backup.as_ref().map(|to| Backups::start(to, &node, &meters.backups));
+        let backups = backups.transpose()?;
         // This thread serves clients. Consensus has its own thread, which was started before and keeps its priority.
         give_way(nice_of_clients(&config));
         tokio::spawn(systemd::tell(Arc::clone(&node), shutdown.clone()));
@@ -110,6 +112,9 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             node.drain().await;
             stop_listening.begin();
             while serving.join_next().await.is_some() {}
+            if let Some(backups) = backups {
+                backups.stop().await;
+            }
             node.stop().await;
             traces.stop().await;
         };

@@ -4,11 +4,11 @@ use std::iter;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_backup::entries::{Noted, decode, encode};
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::codec::command_name;
 use kvd_core::command::Entry;
 use kvd_core::snapshot::etcd::Replay;
-use kvd_offline::{Noted, decode, encode};
 
 use crate::input::{Input, seed};
 use crate::state;

@@ -39,4 +39,23 @@ pub const FOUND_BY_SCENES: &[(&str, &str)] = &[
     ("ack-early", "disaster::an_acknowledged_write_outlives_a_blackout"),
     ("address-believed", "leader::one_that_is_to_move_is_reached_until_it_does"),
     ("fork-followed", "disaster::a_member_with_a_longer_history_follows_nobody"),
+    ("cleanup-stops-journal", BACKUPS),
+    ("failed-put-assumed", BACKUPS),
+    ("gap-skipped", BACKUPS),
+    ("gap-unreported", BACKUPS),
+    ("hashes-uncompared", BACKUPS),
+    ("history-by-cluster-id", BACKUPS),
+    ("journal-not-continued", BACKUPS),
+    ("last-part-skipped", BACKUPS),
+    ("late-date-trusted", BACKUPS),
+    ("newest-history-assumed", BACKUPS),
+    ("older-chain-unused", BACKUPS),
+    ("part-unchecked", BACKUPS),
+    ("retention-by-wall-clock", BACKUPS),
+    ("rollback-unnoticed", BACKUPS),
+    ("time-beyond-end-accepted", BACKUPS),
+    ("uploads-left-behind", BACKUPS),
 ];
+
+/// The simulation of backups.
+const BACKUPS: &str = "backups::a_restore_is_exact_or_refused";

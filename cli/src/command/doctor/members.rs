@@ -58,6 +58,7 @@ fn findings(view: &View) -> Vec<Finding> {
         findings.extend(shared_hosts(view));
         findings.extend(versions(view));
         findings.extend(distant(view));
+        findings.extend(super::backups::findings(view));
         let answers = view.rows.iter().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
         findings.extend(answers.flat_map(|(row, state)| of_member(&name(row), state)));
     }
@@ -289,6 +290,7 @@ mod tests {
             certificate_seconds: None,
             peer_check: None,
             disk_is_nearly_full: false,
+            backups: None,
             round_trips: Vec::new(),
             errors: Vec::new(),
         }

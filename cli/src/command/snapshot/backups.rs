@@ -1,102 +1,118 @@
-//! Backups that a cluster writes by itself: lists them, and fetches the one from which a moment comes back.
+//! Backups that a cluster writes by itself: lists and verifies them, and replays them up to a moment.
 
-use std::fs::{self, File, Permissions};
-use std::io::Write as _;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow};
-use kvd_backup::{Chain, Key, Repository, choose};
-use kvd_offline::{Journal, Moment};
-use tempfile::TempDir;
+use anyhow::anyhow;
+use clap::Args;
+use humantime::format_rfc3339_millis;
+use kvd_backup::{Key, Location, Moment, Recovered, Repository, Request};
 
 use crate::command::Outcome;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::print::{OWN_FORMATS, Reply};
+use crate::progress::Progress;
 
-/// Whether this names a place with backups, and not a file.
-pub(super) fn is_place(file: &Path) -> bool {
+/// Whether this names a location with backups, and not a file.
+pub(super) fn is_location(file: &Path) -> bool {
     file.to_str().is_some_and(|name| ["file://", "s3://"].iter().any(|it| name.starts_with(it)))
 }
 
 pub(super) async fn list(
     global: &Global,
-    place: &Path,
+    location: &Path,
     key_file: Option<&Path>,
 ) -> Result<Outcome, Failure> {
     global.allow(&OWN_FORMATS)?;
-    let chains = async { open(place, key_file)?.chains().await }.await.map_err(failure)?;
-    let chains: Vec<Chain> = chains.into_iter().filter(|chain| chain.has_snapshot).collect();
-    Ok(Outcome::printed(Reply::Backups(chains).print(global)))
+    let spans = async { open(location, key_file)?.spans().await }.await.map_err(failure)?;
+    Ok(Outcome::printed(Reply::Backups(spans).print(global)))
 }
 
-/// A backup in a temporary folder, which disappears with this value.
-pub(super) struct Fetched {
-    folder: TempDir,
-    /// The entries after the snapshot.
-    pub(super) journal: Journal,
+/// The flags that select a state in a backup.
+#[derive(Args)]
+pub(super) struct Selection {
+    /// Moment to go back to, for backups: a revision, a time in UTC like 2026-01-31T12:00:00Z, or `newest`
+    #[arg(long, value_name = "REVISION|TIME")]
+    at: Option<String>,
+    /// The history that is meant, if the location has several; `snapshot list` shows their ids
+    #[arg(long, value_name = "ID")]
+    history: Option<String>,
+    /// File with the key, if the backups are encrypted
+    #[arg(long, value_name = "FILE")]
+    backup_key_file: Option<PathBuf>,
 }
 
-impl Fetched {
-    /// Fetches what is needed for that moment to a folder beside `data_dir`, because there must be room there anyway.
-    pub(super) async fn fetch(
-        place: &Path,
-        key_file: Option<&Path>,
-        moment: Moment,
-        data_dir: &Path,
-    ) -> Result<Self, Failure> {
-        fetch(place, key_file, moment, data_dir).await.map_err(failure)
+impl Selection {
+    pub(super) fn is_given(&self) -> bool {
+        self.at.is_some() || self.history.is_some() || self.backup_key_file.is_some()
     }
 
-    /// The snapshot.
-    pub(super) fn file(&self) -> PathBuf {
-        self.folder.path().join("snapshot.db")
+    /// The selected state, by default the newest, and lines that say how it was reached. `scratch` takes the snapshot.
+    pub(super) async fn recover(
+        &self,
+        location: &Path,
+        scratch: &Path,
+        skip_hash_check: bool,
+    ) -> Result<(Recovered, Vec<String>), Failure> {
+        let moment = match self.at.as_deref() {
+            None | Some("newest") => Moment::Newest,
+            Some(text) => Moment::parse(text).ok_or_else(|| {
+                Failure::bad_args("--at must be a revision, or a time like 2026-01-31T12:00:00Z")
+            })?,
+        };
+        let recovered = async {
+            let request =
+                Request { moment, history: self.history.as_deref(), scratch, skip_hash_check };
+            open(location, self.backup_key_file.as_deref())?.recover(request).await
+        };
+        let recovered = recovered.await.map_err(failure)?;
+        let Recovered { history, revision, time, damage, .. } = &recovered;
+        let time = format_rfc3339_millis(*time);
+        let damage = damage.iter().map(|one| format!("Warning: other files replace {one}"));
+        let reached = format!("Reached revision {revision} at {time} in history {history}");
+        let lines = damage.chain([reached]).collect();
+        Ok((recovered, lines))
+    }
+
+    /// Replays all backups, or only the files that a restore with `--at` would read.
+    pub(super) async fn verify(
+        &self,
+        global: &Global,
+        location: &Path,
+    ) -> Result<Outcome, Failure> {
+        global.allow(&OWN_FORMATS)?;
+        let (_progress, scratch) = (Progress::new("replaying the backups"), std::env::temp_dir());
+        let (all, notes) = match self.at {
+            Some(_) => {
+                let (recovered, lines) = self.recover(location, &scratch, false).await?;
+                (vec![recovered.verified()], lines)
+            }
+            None => {
+                let repository =
+                    open(location, self.backup_key_file.as_deref()).map_err(failure)?;
+                (
+                    repository.verify(self.history.as_deref(), &scratch).await.map_err(failure)?,
+                    Vec::new(),
+                )
+            }
+        };
+        let (faults, count) = (all.iter().filter(|one| one.fault.is_some()).count(), all.len());
+        let printed = Reply::Verified(all).print(global);
+        let mut outcome = match faults {
+            0 => Outcome::printed(printed),
+            _ => {
+                let text = format!("{faults} of {count} backups are damaged or incomplete");
+                Outcome::failed(printed, Failure::error(text))
+            }
+        };
+        outcome.stderr.splice(..0, notes);
+        Ok(outcome)
     }
 }
 
-async fn fetch(
-    place: &Path,
-    key_file: Option<&Path>,
-    moment: Moment,
-    data_dir: &Path,
-) -> anyhow::Result<Fetched> {
-    let repository = open(place, key_file)?;
-    let chains = repository.chains().await?;
-    let chain = choose(&chains, moment).with_context(|| match chains.first() {
-        Some(_) => "the backups begin after that moment: `snapshot list` shows them",
-        None => "there are no backups here",
-    })?;
-    let beside = data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let beside = beside.unwrap_or(Path::new("."));
-    fs::create_dir_all(beside).with_context(|| beside.display().to_string())?;
-    // The files are decrypted, and contain every stored secret.
-    let private = Permissions::from_mode(0o700);
-    let folder = tempfile::Builder::new()
-        .prefix(".kvctl-restore-")
-        .permissions(private)
-        .tempdir_in(beside)?;
-    let fetched = |name: &str| {
-        File::options().write(true).create_new(true).mode(0o600).open(folder.path().join(name))
-    };
-    let mut snapshot = fetched("snapshot.db")?;
-    repository.snapshot(chain, |bytes| Ok(snapshot.write_all(bytes)?)).await?;
-    let mut journal = Journal { parts: Vec::new(), until: moment };
-    for part in &chain.parts {
-        let name = part.number.to_string();
-        fetched(&name)?.write_all(&repository.journal(chain, *part).await?)?;
-        journal.parts.push(folder.path().join(name));
-        // Each part ends with the time of its newest entries.
-        if matches!(moment, Moment::Time(time) if part.until > time) {
-            break;
-        }
-    }
-    Ok(Fetched { folder, journal })
-}
-
-fn open(place: &Path, key_file: Option<&Path>) -> anyhow::Result<Repository> {
-    let url = place.to_str().ok_or_else(|| anyhow!("{} is not a URL", place.display()))?;
-    Repository::open(url, key_file.map(Key::read).transpose()?)
+fn open(location: &Path, key_file: Option<&Path>) -> anyhow::Result<Repository> {
+    let url = location.to_str().ok_or_else(|| anyhow!("{} is not a URL", location.display()))?;
+    Ok(Repository::new(Location::new(url)?, key_file.map(Key::read).transpose()?))
 }
 
 fn failure(error: anyhow::Error) -> Failure {

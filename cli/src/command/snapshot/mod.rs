@@ -56,6 +56,17 @@ enum SnapshotCommand {
         #[arg(long, value_name = "FILE")]
         backup_key_file: Option<PathBuf>,
     },
+    /// Replay such backups without starting a member, and compare them with the hashes that the cluster recorded
+    ///
+    /// Reads every snapshot and every part of the journal, or with --at only those that this restore needs. The exit code
+    /// is 1 if a file is damaged or the journal has a gap. TMPDIR needs free space for one snapshot.
+    Verify {
+        /// `file:///directory` or `s3://bucket/prefix`
+        #[arg(value_name = "URL")]
+        location: PathBuf,
+        #[command(flatten)]
+        selection: backups::Selection,
+    },
     /// Create the data directory of one member of a new cluster
     ///
     /// Each member of the new cluster restores the same file, with its own name and the same --initial-cluster, and is
@@ -86,6 +97,9 @@ impl Snapshot {
                 [place] => backups::list(global, place, backup_key_file.as_deref()).await,
                 _ => Err(Failure::bad_args("snapshot list requires exactly one argument")),
             },
+            SnapshotCommand::Verify { location, selection } => {
+                selection.verify(global, &location).await
+            }
             SnapshotCommand::Restore(restore) => restore.run().await,
         }
     }

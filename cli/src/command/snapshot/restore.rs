@@ -7,9 +7,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kvd_offline::Moment;
 
-use super::backups::{self, Fetched};
+use super::backups::{self, Selection};
 use crate::command::Outcome;
 use crate::failure::Failure;
 use crate::name;
@@ -24,12 +23,8 @@ pub(super) struct Restore {
     /// A snapshot, or the place where a cluster writes its backups: `file:///folder` or `s3://bucket/folder`
     #[arg(value_name = "FILE|URL")]
     arguments: Vec<PathBuf>,
-    /// Moment to go back to, for backups: a revision, or a time like 2026-01-31T12:00:00Z [default: the newest]
-    #[arg(long, value_name = "REVISION|TIME")]
-    at: Option<String>,
-    /// File with the key, if the backups are encrypted
-    #[arg(long, value_name = "FILE")]
-    backup_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    selection: Selection,
     /// Data directory of the member [default: NAME.kvd]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -80,51 +75,47 @@ impl Restore {
             flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)));
         let etcds_folder = || is_etcds.then(|| PathBuf::from(format!("{}.etcd", self.name)));
         let data_dir = self.data_dir.clone().or_else(etcds_folder);
-        let progress = Progress::new(&format!("restoring {}", file.display()));
-        let fetched = self.fetched(file, data_dir.as_deref()).await?;
-        let restored = kvd_offline::restore(&kvd_offline::Restore {
-            file: fetched.as_ref().map_or_else(|| file.clone(), Fetched::file),
-            journal: fetched.as_ref().map(|fetched| fetched.journal.clone()),
+        let options = kvd_offline::Restore {
+            file: file.clone(),
             data_dir,
             flags: flags.collect(),
             skip_hash_check: self.skip_hash_check,
             revisions_skipped,
-        });
+        };
+        let progress = Progress::new(&format!("restoring {}", file.display()));
+        let (restored, lines) = self.restore(&options).await?;
         drop(progress);
-        let restored = restored.map_err(|error| Failure::error(format!("{error:#}")))?;
-        let printed = Outcome::printed(format!(
+        let line = format!(
             "Restored member {} of cluster {} at revision {} into {}\n",
             restored.member_id,
             restored.cluster_id,
             restored.revision,
             restored.data_dir.display()
-        ));
-        Ok(Outcome { stderr: restored.warnings, ..printed })
+        );
+        Ok(Outcome { stderr: [lines, restored.warnings].concat(), ..Outcome::printed(line) })
     }
 
-    /// The backup that is wanted, if the argument names a place with backups.
-    async fn fetched(
+    /// Restores a file or a backup. Also returns the lines that say which state the backup gave.
+    async fn restore(
         &self,
-        from: &Path,
-        data_dir: Option<&Path>,
-    ) -> Result<Option<Fetched>, Failure> {
-        if !backups::is_place(from) {
-            return match (&self.at, &self.backup_key_file) {
-                (None, None) => Ok(None),
-                _ => {
-                    Err(Failure::bad_args("--at and --backup-key-file are for the URL of backups"))
-                }
-            };
+        options: &kvd_offline::Restore,
+    ) -> Result<(kvd_offline::Restored, Vec<String>), Failure> {
+        let failure = |error| Failure::error(format!("{error:#}"));
+        if !backups::is_location(&options.file) {
+            if self.selection.is_given() {
+                return Err(Failure::bad_args(
+                    "--at, --history and --backup-key-file are for the URL of backups",
+                ));
+            }
+            return Ok((kvd_offline::restore(options).map_err(failure)?, Vec::new()));
         }
-        let moment = match &self.at {
-            Some(text) => Moment::parse(text).ok_or_else(|| {
-                Failure::bad_args("--at must be a revision, or a time like 2026-01-31T12:00:00Z")
-            })?,
-            None => Moment::Newest,
-        };
-        let beside = data_dir.unwrap_or(Path::new("data"));
-        let key_file = self.backup_key_file.as_deref();
-        Fetched::fetch(from, key_file, moment, beside).await.map(Some)
+        options.check().map_err(failure)?;
+        // The data directory's disk must have free space anyway.
+        let mut existing = options.data_dir.iter().flat_map(|path| path.ancestors());
+        let scratch = existing.find(|path| path.is_dir()).unwrap_or(Path::new("."));
+        let (recovered, lines) =
+            self.selection.recover(&options.file, scratch, self.skip_hash_check).await?;
+        Ok((kvd_offline::restore_from(recovered.state, options).map_err(failure)?, lines))
     }
 
     /// Allows both or neither. Skipping without compaction would leave a hole in the history; compaction without

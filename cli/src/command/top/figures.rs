@@ -1,5 +1,7 @@
 //! Figures from a member's metrics, and its work between two readings of them; pure.
 
+use kvd_backup::Step;
+
 use crate::metrics::{buckets, label, least, means, value};
 
 /// The part of the syncs that are not slower than the shown time.
@@ -24,8 +26,34 @@ pub(crate) struct Figures {
     pub(crate) peer_check: Option<String>,
     /// Whether the member says that too little space is left on its disk. Only kvd does.
     pub(crate) disk_is_nearly_full: bool,
+    /// `None` unless the member has --backup-to.
+    pub(crate) backups: Option<Backups>,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
     pub(crate) round_trips: Vec<(String, f64)>,
+}
+
+/// The health of the backup, as its leader reports it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Backups {
+    pub(crate) behind_seconds: f64,
+    pub(crate) gaps: f64,
+    /// The steps whose last attempt failed.
+    pub(crate) failing: Vec<&'static str>,
+}
+
+impl Backups {
+    fn parse(text: &str) -> Option<Self> {
+        value(text, "kvd_backup_enabled").filter(|enabled| *enabled > 0.0)?;
+        let is_failing = |step: &&str| {
+            value(text, &format!("kvd_backup_failing{{step=\"{step}\"}}"))
+                .is_some_and(|it| it > 0.0)
+        };
+        Some(Self {
+            behind_seconds: value(text, "kvd_backup_behind_seconds")?,
+            gaps: value(text, "kvd_backup_gaps")?,
+            failing: Step::ALL.into_iter().map(Step::name).filter(is_failing).collect(),
+        })
+    }
 }
 
 /// The work of a member between two readings.
@@ -49,6 +77,7 @@ impl Figures {
             certificate_seconds: least(text, "kvd_tls_certificate_expires_seconds"),
             peer_check: label(text, "kvd_tls_peer_check"),
             round_trips: means(text, "etcd_network_peer_round_trip_time_seconds"),
+            backups: Backups::parse(text),
             disk_is_nearly_full: value(text, "kvd_disk_nearly_full").is_some_and(|it| it > 0.0),
         }
     }

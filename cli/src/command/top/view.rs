@@ -3,7 +3,7 @@
 use kvd_client::proto::etcdserverpb::StatusResponse;
 use serde_json::{Value, json};
 
-use super::figures::{Figures, Rates};
+use super::figures::{Backups, Figures, Rates};
 use super::reader::{Answer, Reading, Seen};
 
 /// Numbers beyond this one are not exact in JSON. Operators set such a quota for "no limit".
@@ -62,6 +62,8 @@ pub(crate) struct State {
     /// What distinguishes members from clients at the peer port. Only kvd says it.
     pub(crate) peer_check: Option<String>,
     pub(crate) disk_is_nearly_full: bool,
+    /// `None` unless the member has --backup-to.
+    pub(crate) backups: Option<Backups>,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
     pub(crate) round_trips: Vec<(String, f64)>,
     /// The problems that the member reports, without alarms.
@@ -178,6 +180,7 @@ impl State {
             sync_seconds: figures.as_ref().and_then(Figures::sync_p99_seconds),
             certificate_seconds: figures.as_ref().and_then(|it| it.certificate_seconds),
             peer_check: figures.as_ref().and_then(|it| it.peer_check.clone()),
+            backups: figures.as_ref().and_then(|it| it.backups.clone()),
             disk_is_nearly_full: figures.as_ref().is_some_and(|it| it.disk_is_nearly_full),
             round_trips: figures.as_ref().map(|it| it.round_trips.clone()).unwrap_or_default(),
             errors: complaints(status),

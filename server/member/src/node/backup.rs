@@ -8,10 +8,11 @@
 //! with an error: without its last 32 bytes, the file cannot be used as a backup.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_core::ids::{LogId, Revision};
+use kvd_core::ids::{Index, LogId, Revision};
 use kvd_core::snapshot::etcd::names_left_out;
 use kvd_core::snapshot::file::{FileStream, Plan};
 use kvd_core::view::{Access, ReadError};
@@ -31,15 +32,20 @@ const BARRIER_LIMIT: Duration = Duration::from_secs(2);
 /// Pause between two attempts to get that confirmation.
 const BARRIER_PAUSE: Duration = Duration::from_millis(50);
 
-/// Limits how many snapshots are taken at a time; clones share the limit.
-#[derive(Clone)]
+/// The time in which the member's own backup must take a snapshot. An object store may be far slower than a client.
+const OWN_LIMIT: Duration = Duration::from_secs(4 * 3600);
+
+/// The claims of backups on a member.
 pub(crate) struct Backups {
+    /// Limits how many snapshots are taken at a time.
     free: Arc<Semaphore>,
+    /// The last entry that the journal no longer needs.
+    journaled: AtomicU64,
 }
 
 impl Default for Backups {
     fn default() -> Self {
-        Self { free: Arc::new(Semaphore::new(BACKUPS_MAX)) }
+        Self { free: Arc::new(Semaphore::new(BACKUPS_MAX)), journaled: AtomicU64::new(u64::MAX) }
     }
 }
 
@@ -61,13 +67,23 @@ pub struct Backup {
     pub at: LogId,
     /// The store's revision in it.
     pub revision: Revision,
+    /// Its [hash](kvd_core::view::View::file_hash).
+    pub hash: u64,
     /// The file. It is whole only if the last part is 32 bytes long and no error was sent.
     pub parts: mpsc::Receiver<Part>,
 }
 
 impl Node {
-    /// Begins to send the state; see [`Node::backup`].
-    pub(super) async fn begin_backup(&self) -> Result<Backup, RequestError> {
+    /// The same as [`Node::backup`], for the backups that this member writes itself.
+    pub async fn own_backup(&self) -> Result<Backup, RequestError> {
+        self.begin_backup(|bytes| taking_time(bytes).max(OWN_LIMIT)).await
+    }
+
+    /// Begins to send the state, which must be taken within the time that `limit` allows for its size.
+    pub(super) async fn begin_backup(
+        &self,
+        limit: fn(u64) -> Duration,
+    ) -> Result<Backup, RequestError> {
         let turn = self.backups.turn()?;
         let has_all = async {
             while self.barrier().await.is_err() {
@@ -77,13 +93,22 @@ impl Node {
         let _as_it_is_here = tokio::time::timeout(BARRIER_LIMIT, has_all).await;
         let capture = self.applier.capture().await.map_err(|_stopping| Unavailable::Stopped)?;
         let (at, revision) = (capture.meta().applied, capture.meta().revision);
+        let hash = capture.view().file_hash();
         let (sending, parts) = Sending::new(StateReader::of(self));
-        tokio::spawn(sending.run(Plan::new(capture), turn, taking_time));
-        Ok(Backup { at, revision, parts })
+        tokio::spawn(sending.run(Plan::new(capture), turn, limit));
+        Ok(Backup { at, revision, hash, parts })
     }
 }
 
 impl Backups {
+    pub(super) fn keep_log_after(&self, index: Index) {
+        self.journaled.store(index.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn journaled(&self) -> Index {
+        Index(self.journaled.load(Ordering::Relaxed))
+    }
+
     fn turn(&self) -> Result<OwnedSemaphorePermit, Unavailable> {
         let turn = Arc::clone(&self.free).try_acquire_owned();
         turn.map_err(|_all_taken| Unavailable::TooManyBackups)

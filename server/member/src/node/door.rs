@@ -301,7 +301,7 @@ impl Node {
     /// what this member has applied, because a snapshot may be needed most at such a time.
     pub async fn backup(&self, caller: &Caller) -> Result<Backup, RequestError> {
         self.check(caller)?;
-        self.begin_backup().await
+        self.begin_backup(super::state_reader::taking_time).await
     }
 
     /// Frees the disk space that the state does not need, and returns when that is done. Reads and writes continue

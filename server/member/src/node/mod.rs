@@ -11,6 +11,7 @@ pub mod door;
 mod fork;
 pub(crate) mod forward;
 mod handover;
+pub mod journal;
 mod large_answers;
 pub(crate) mod leases;
 mod management;
@@ -34,13 +35,12 @@ pub(crate) mod versions;
 pub mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_config::Topology;
-use kvd_core::command::{AlarmKind, ClusterVersion, Entry};
+use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::{StateHash, View};
@@ -217,17 +217,6 @@ impl Node {
     #[cfg(any(test, feature = "testing"))]
     pub fn applied_state(&self) -> View {
         self.published.view()
-    }
-
-    /// The next applied entries after this one, about a megabyte; `None` if the log no longer has them. May read from the
-    /// device.
-    pub async fn entries_after(&self, after: Index) -> io::Result<Option<Vec<Entry>>> {
-        let applied = self.published.view().at().index;
-        if after >= applied {
-            return Ok(Some(Vec::new()));
-        }
-        let entries = self.log.read_after(after, applied).await?;
-        Ok((!entries.is_empty()).then_some(entries))
     }
 
     /// Whether this member leads.

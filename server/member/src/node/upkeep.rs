@@ -17,7 +17,7 @@ use super::Node;
 use crate::Caller;
 use crate::apply::Applier;
 use crate::limits::{
-    CHECKPOINT_INTERVAL, LOG_RETAINED_BYTES, LOG_RETAINED_BYTES_MIN,
+    CHECKPOINT_INTERVAL, LOG_RETAINED_BYTES, LOG_RETAINED_BYTES_MIN, LOG_RETAINED_FOR_BACKUP_BYTES,
     LOG_RETAINED_FOR_SNAPSHOT_BYTES, LOG_RETAINED_PERCENT,
 };
 use crate::raft::Checkpoints;
@@ -94,7 +94,7 @@ pub(crate) async fn follow_checkpoints(
 
 /// The entry up to which the log may be purged now. Everything after the checkpoint before the last stays, because a
 /// start needs it if the last checkpoint is broken. Entries and bytes for peers that were away or are being sent a
-/// snapshot stay too.
+/// snapshot stay too, and so do the entries that the backup lacks.
 fn purge_upto(node: &Node, log: &RaftLog, retention: Retention) -> Option<Index> {
     if active(Mutant::PurgeEarly) {
         log.purge(node.published.view().at());
@@ -113,6 +113,10 @@ fn purge_upto(node: &Node, log: &RaftLog, retention: Retention) -> Option<Index>
     // followed by another one.
     if let Some(sent) = node.snapshots.oldest_on_its_way() {
         upto = upto.min(sent.max(log.beyond_newest(LOG_RETAINED_FOR_SNAPSHOT_BYTES)));
+    }
+    if !node.is_disk_nearly_full() {
+        let limit = log.beyond_newest(LOG_RETAINED_FOR_BACKUP_BYTES);
+        upto = upto.min(node.backups.journaled().max(limit));
     }
     (upto > Index(0)).then_some(upto)
 }

@@ -1,5 +1,6 @@
 //! A batch of seeds, and scripted scenarios for situations that seeds reach too rarely.
 
+mod backups;
 mod batch;
 mod disaster;
 mod diverged;

@@ -24,7 +24,10 @@ const HEAD_BYTES: usize = 8;
 /// Bytes of a content before its membership.
 const NUMBERS_BYTES: usize = 36;
 
-/// An entry, and when it was noted: at most about a second after it was committed.
+/// The end of the year 9999.
+const MILLIS_MAX: u64 = 253_402_300_799_999;
+
+/// An entry, and when a member had applied it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Noted {
     /// The time, in milliseconds since 1970.
@@ -37,16 +40,25 @@ impl Noted {
     /// An entry that is noted at this time.
     #[must_use]
     pub fn at(time: SystemTime, entry: Entry) -> Self {
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        Self { millis: u64::try_from(since.as_millis()).unwrap_or(u64::MAX), entry }
+        Self { millis: millis(time), entry }
     }
 
     /// The time.
     #[must_use]
     pub fn time(&self) -> SystemTime {
-        let since = Duration::from_millis(self.millis);
-        SystemTime::UNIX_EPOCH.checked_add(since).unwrap_or(SystemTime::UNIX_EPOCH)
+        time(self.millis)
     }
+}
+
+/// Milliseconds since 1970.
+pub(crate) fn millis(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The time of these milliseconds since 1970, at most the last one that can be printed.
+pub(crate) fn time(millis: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(MILLIS_MAX))
 }
 
 /// Appends an entry to a journal, without the secret of tokens if it has that.

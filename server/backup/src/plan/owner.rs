@@ -1,0 +1,56 @@
+//! Tells a leader which history is its own.
+//!
+//! The cluster's id cannot tell: it follows from the flags, so a member that lost its disk, or a restored copy, has the
+//! same one. But each data directory has a random mark in the replicated state, and a restore makes new ones.
+
+use kvd_core::ids::{ClusterId, Term};
+use kvd_core::mutants::{Mutant, active};
+use kvd_core::tables::{Member, Members};
+use ring::digest;
+
+use super::{Directory, History, Position, Roster};
+
+/// Members in a roster, so that it fits into a file's name.
+const ROSTER_MAX: usize = 16;
+
+/// The members that have started. Their addresses count, so that a copy of a data directory is a stranger elsewhere.
+pub(crate) fn roster(members: &Members) -> Roster {
+    let mark = |member: &Member| {
+        Some(hash(&format!("{} {}", member.incarnation?, member.client_urls.join(" "))))
+    };
+    members.present.values().filter_map(mark).take(ROSTER_MAX).collect()
+}
+
+/// Whether the cluster has at least half of the members that last wrote this history. Members are replaced one at a
+/// time, but a member that goes on alone begins a new history.
+pub(crate) fn is_written_by(history: &History, own: &Roster) -> bool {
+    active(Mutant::HistoryByClusterId)
+        || history.roster().is_some_and(|last| 2 * last.intersection(own).count() >= last.len())
+}
+
+/// Whether the cluster once had the recorded state. It did not if its disks were set back to older copies.
+///
+/// `own` must have all entries that were committed before the listing. `term` is that of the recorded index in the
+/// leader's log, if the log still has it.
+pub(crate) fn has_passed(recorded: Position, own: Position, term: Option<Term>) -> bool {
+    let is_before = recorded.index < own.index
+        && recorded.term <= own.term
+        && recorded.revision <= own.revision;
+    (recorded == own || is_before) && term.is_none_or(|term| term == recorded.term)
+        || active(Mutant::RollbackUnnoticed)
+}
+
+/// The directory for a new history. It is not random, so that the next leader chooses the same one if the store does
+/// not list it yet.
+pub(crate) fn new_directory(cluster: ClusterId, own: &Roster, taken: &[History]) -> Directory {
+    let mut directory = Directory { cluster, history: hash(&format!("{cluster} {own:?}")) };
+    while taken.iter().any(|history| history.directory == directory) {
+        directory.history = directory.history.wrapping_add(0x9e37_79b9);
+    }
+    directory
+}
+
+fn hash(text: &str) -> u32 {
+    let hash = digest::digest(&digest::SHA256, text.as_bytes());
+    hash.as_ref().iter().take(4).fold(0, |number, byte| number << 8 | u32::from(*byte))
+}

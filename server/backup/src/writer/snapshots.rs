@@ -1,0 +1,118 @@
+//! Writes and checks a snapshot at each interval, and then deletes the files that are no longer needed.
+//!
+//! Each leader begins with a snapshot, because it cannot know whether the stored ones are whole, or have its key.
+
+use std::time::Duration;
+
+use kvd_core::ids::Index;
+use kvd_core::mutants::{Mutant, active};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::tenure::Tenure;
+use super::{Content, Member, Step, Writer};
+use crate::plan::{History, Name, Point, retention};
+use crate::repository::ReadError;
+use crate::store::Store;
+
+/// Backoff after the first failed snapshot. It doubles, because each attempt may upload the whole state.
+const BACKOFF: Duration = Duration::from_secs(10);
+
+/// The longest backoff, unless snapshots are due more often.
+const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
+
+impl<M: Member, S: Store> Writer<'_, M, S> {
+    /// Returns only if the history is no longer this cluster's own.
+    pub(super) async fn snapshots(&self, tenure: &Tenure, found: History) {
+        self.count_gaps(tenure, &found);
+        // First, because a member that keeps crashing during its snapshot would fill the store.
+        self.judge(Step::Cleanup, self.remove(retention::abandoned(&found)).await);
+        drop(found);
+        let mut backoff = BACKOFF;
+        loop {
+            let due = Instant::now() + self.schedule.every;
+            let is_written = self.judge(Step::Snapshot, self.snapshot(tenure).await).is_some();
+            match self.judge(Step::Cleanup, self.clean_up(tenure).await) {
+                Some(false) => return,
+                None if active(Mutant::CleanupStopsJournal) => tenure.starts.borrow_mut().clear(),
+                _ => {}
+            }
+            if is_written {
+                backoff = BACKOFF;
+                let _or_due = timeout_at(due, self.until(|| tenure.tip().is_none())).await;
+            } else {
+                sleep(backoff.min(self.schedule.every)).await;
+                backoff = BACKOFF_MAX.min(backoff * 2);
+            }
+        }
+    }
+
+    async fn snapshot(&self, tenure: &Tenure) -> anyhow::Result<()> {
+        self.write_roster(tenure).await?;
+        let (at, content) = self.member.snapshot().await?;
+        // Not earlier, or the snapshot would have writes from after its time.
+        let (point, begun) =
+            (Point { at, uptime: tenure.uptime(), time: self.member.now() }, Instant::now());
+        // The journal must reach this snapshot soon, so that the previous one can replace it.
+        tenure.is_part_due.set(tenure.tip().is_some());
+        self.changed.notify_waiters();
+        if tenure.starts.borrow().back().is_none_or(|last| last.at.index < at.index) {
+            tenure.starts.borrow_mut().push_back(point);
+        }
+        let path = tenure.directory.path(&Name::Snapshot(point));
+        if let Err(error) = self.store_checked(&path, content).await {
+            tenure.starts.borrow_mut().retain(|start| *start != point);
+            return Err(error);
+        }
+        tenure.checked.set(Some(at.index));
+        let (now, is_restorable) = (self.member.now(), tenure.is_restorable());
+        self.update(|health, since| {
+            health.checked = Some(now);
+            if is_restorable && (health.reaches.is_none() || *since < begun) {
+                (health.reaches, *since) = (Some(point.time), begun);
+            }
+        });
+        tracing::info!(name = path, "wrote and checked a backup");
+        self.repository.mark(&tenure.directory.path(&Name::Checked(point))).await
+    }
+
+    async fn store_checked(&self, path: &str, content: Content) -> anyhow::Result<()> {
+        self.repository.write(path, content).await?;
+        let checked = self.repository.check(path).await;
+        if matches!(checked, Err(ReadError::Damaged(..))) {
+            let _avoided_by_restores = self.repository.remove(path).await;
+        }
+        checked.map_err(ReadError::into_error)
+    }
+
+    /// Deletes outdated files. Returns whether the history is still this cluster's own.
+    async fn clean_up(&self, tenure: &Tenure) -> anyhow::Result<bool> {
+        let histories = self.confirmed_histories().await?;
+        let own = histories.into_iter().find(|history| history.directory == tenure.directory);
+        let Some(history) = own else { return Ok(true) };
+        if !self.has_passed(&history).await? {
+            tracing::warn!("a copy of this cluster writes into its backups");
+            return Ok(false);
+        }
+        self.count_gaps(tenure, &history);
+        let aborted = self.remove(retention::abandoned(&history)).await;
+        self.remove(retention::outdated(&history, self.schedule.kept)).await?;
+        aborted.map(|()| true)
+    }
+
+    /// The journal's way from the tip to a later snapshot is no gap yet.
+    fn count_gaps(&self, tenure: &Tenure, history: &History) {
+        let gaps = history.gaps_before(tenure.tip().map_or(Index(u64::MAX), |tip| tip.at.index));
+        self.update(|health, _| health.gaps = if active(Mutant::GapUnreported) { 0 } else { gaps });
+    }
+
+    /// Stops at the first failure, because the credentials probably lack the permission for all files.
+    async fn remove(&self, paths: Vec<String>) -> anyhow::Result<()> {
+        for path in &paths {
+            self.repository.remove(path).await?;
+        }
+        if !paths.is_empty() {
+            tracing::info!(files = paths.len(), "deleted outdated files of the backup");
+        }
+        Ok(())
+    }
+}
