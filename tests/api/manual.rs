@@ -9,6 +9,11 @@ fn operations_work_as_the_page_says() -> Result<()> {
 }
 
 #[test]
+fn backups_work_as_the_page_says() -> Result<()> {
+    check_page("backup.md", &[])
+}
+
+#[test]
 fn certificates_work_as_the_page_says() -> Result<()> {
     check_page("security.md", &[])
 }

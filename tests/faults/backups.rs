@@ -1,102 +1,198 @@
-//! Backups that a cluster writes by itself, and the moments that come back from them.
+//! Backups that a cluster writes by itself, on its bad days. The simulator covers the store's faults and the clocks.
+//!
+//! An orderly stop writes the journal at once, so most tests use one instead of waiting for its interval.
 
-use std::path::Path;
+use std::fs;
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, Result, ensure};
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::{programs, wait};
+use kvd_tests::backups::Backups;
+use kvd_tests::fault::bulk::fill;
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::snapshot::{restore, run};
+use kvd_tests::fault::metrics::{forget_log, metric};
 
-/// A cluster's backups.
-struct Backups {
-    url: String,
-    key: String,
+/// By how much the date of a write may be late on a busy machine.
+const DATING: Duration = Duration::from_secs(3);
+
+/// One member that has stored its first snapshot.
+fn start(backups: &Backups, flags: &[&str]) -> Result<(Cluster, Caller)> {
+    let before = backups.list()?.len();
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &backups.member_flags(flags))?;
+    backups.wait_for(before + 1)?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    Ok((cluster, caller))
 }
 
-impl Backups {
-    /// The times and revisions of all snapshots, the oldest first.
-    fn list(&self) -> anyhow::Result<Vec<(String, i64)>> {
-        let words = ["snapshot", "list", &self.url, "--backup-key-file", &self.key, "-w", "json"];
-        let list: serde_json::Value = serde_json::from_str(&run(&programs::kvctl()?, &words)?)?;
-        let list = list.as_array().context("a list")?.iter();
-        list.map(|one| {
-            let to = one["to"].as_str().context("a time")?;
-            Ok((to.to_owned(), one["revision"].as_i64().context("a revision")?))
-        })
-        .collect()
-    }
-
-    /// Starts a member with the store as it was at that moment, and returns what it has.
-    fn at(&self, moment: &str, folder: &Path) -> anyhow::Result<Restored> {
-        let folder = folder.join(moment.replace(':', "-"));
-        std::fs::create_dir_all(&folder)?;
-        let flags = ["--bump-revision=0", "--at", moment, "--backup-key-file", &self.key];
-        let place = restore(&programs::kvctl()?, Path::new(&self.url), &folder, &flags)?;
-        let cluster = Cluster::start_at(&Program::kvd()?, vec![place], &[])?;
-        let caller = Caller::new(&cluster.endpoints())?;
-        let endpoint = cluster.endpoints().remove(0);
-        let revision = caller.status(&endpoint)?.header.context("a header")?.revision;
-        let hash = caller.run(|client| async move { client.hash_kv(&endpoint, revision).await })?;
-        let value = caller.get("key")?.map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
-        let leases = caller.run(|client| async move { client.lease_leases().await })?.leases.len();
-        Ok(Restored { revision, hash: hash.hash, value, leases })
-    }
+/// Stops the only member, starts it again, and waits for its snapshot.
+fn restart(cluster: &mut Cluster, backups: &Backups) -> Result<()> {
+    cluster.member(0).terminate()?;
+    let before = backups.list()?.len();
+    cluster.member(0).restart()?;
+    backups.wait_for(before + 1)
 }
 
-/// The state that came back.
-#[derive(Debug, PartialEq, Eq)]
-struct Restored {
-    revision: i64,
-    hash: u32,
-    value: Option<String>,
-    leases: usize,
+#[expect(clippy::disallowed_methods, reason = "backups are found by the time of day")]
+fn at_now() -> String {
+    format!("--at={}", humantime::format_rfc3339_millis(SystemTime::now()))
+}
+
+fn doctor(cluster: &Cluster) -> Result<String> {
+    let mut kvctl = programs::command(programs::kvctl()?);
+    let output = kvctl.args(["doctor", "--endpoints", &cluster.endpoints().join(",")]).output()?;
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 #[test]
-fn any_moment_comes_back() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let key = folder.path().join("key");
-    std::fs::write(&key, "5e".repeat(32))?;
-    let backups = Backups {
-        url: format!("file://{}/backups", folder.path().display()),
-        key: key.to_str().context("text")?.to_owned(),
-    };
-    let flags =
-        [format!("--backup-to={}", backups.url), format!("--backup-key-file={}", backups.key)];
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &flags)?;
+fn the_last_writes_of_a_killed_leader_come_back() -> Result<()> {
+    let mut backups = Backups::new()?;
+    let key = backups.directory.path().join("key");
+    fs::write(&key, "5e".repeat(32))?;
+    backups.flags = vec![format!("--backup-key-file={}", key.display())];
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &backups.member_flags(&[]))?;
     let caller = Caller::new(&cluster.endpoints())?;
-    wait::until("there is a snapshot", || Ok(!backups.list()?.is_empty()))?;
-
+    backups.wait_for(1)?;
     caller.run(|client| async move { client.lease_grant(3600, 77).await })?;
-    let mut moments = Vec::new();
-    for number in 0..3 {
-        let revision = caller.put("key", format!("value {number}"))?;
-        let endpoint = cluster.endpoints().remove(0);
-        // Another member may have answered the put. After a linearizable read, this one has it, too.
-        caller.all(&endpoint, "key")?;
-        let hash = caller.run(|client| async move { client.hash_kv(&endpoint, revision).await })?;
-        let value = Some(format!("value {number}"));
-        moments.push(Restored { revision, hash: hash.hash, value, leases: 1 });
-    }
-    let last = moments[2].revision.to_string();
-    wait::until("the backup has the last write", || Ok(backups.at(&last, folder.path()).is_ok()))?;
-    for expected in &moments {
-        let found = backups.at(&expected.revision.to_string(), &folder.path().join("again"))?;
-        ensure!(found == *expected, "{found:?} instead of {expected:?}");
-    }
-    let future = backups.at("999", folder.path()).err().context("it is in the future")?;
-    ensure!(format!("{future:#}").contains("the backup ends at revision"), "{future:#}");
-
-    // The next leader begins with a snapshot of its own, from which newer moments come back.
-    let before = backups.list()?.len();
+    let good = caller.put("key", "good")?;
+    wait::let_pass(DATING);
+    let then = at_now();
+    let mistake = caller.put("key", "mistake")?;
     let leader = caller.leader()?;
     cluster.member(leader).kill()?;
-    wait::until("the new leader writes a snapshot", || Ok(backups.list()?.len() > before))?;
-    let (to, revision) = backups.list()?.pop().context("a snapshot")?;
-    ensure!(revision == moments[2].revision, "{revision}");
-    // Times in the list have no fractions, so a second later is certainly after the snapshot.
-    let later = to.replace('Z', ".999Z");
-    ensure!(backups.at(&later, folder.path())? == moments[2], "another state at {later}");
+
+    let restored = wait::ok("the new leader continues the journal", || backups.restore(&[&then]))?;
+    ensure!(restored.value("key")?.as_deref() == Some("good"));
+    ensure!(restored.said.contains(&format!("Reached revision {good} at ")), "{}", restored.said);
+    let restored =
+        wait::ok("it has the last write", || backups.restore(&[&format!("--at={mistake}")]))?;
+    let (original, copy) =
+        (cluster.endpoints().remove((leader + 1) % 3), restored.cluster.endpoints());
+    let hash = |endpoint: String| -> Result<u32> {
+        let caller = Caller::new(std::slice::from_ref(&endpoint))?;
+        ensure!(caller.get("key")?.is_some());
+        ensure!(caller.run(|client| async move { client.lease_leases().await })?.leases.len() == 1);
+        Ok(caller.run(|client| async move { client.hash_kv(&endpoint, mistake).await })?.hash)
+    };
+    ensure!(hash(original)? == hash(copy[0].clone())?);
+
+    let refusal = backups.refusal(&["--at=999"])?;
+    ensure!(refusal.contains("the backup ends at revision 3"), "{refusal}");
+    let refusal = backups.refusal(&["--at=2999-01-01T00:00:00Z"])?;
+    ensure!(refusal.contains("has revisions from 1 to 3"), "{refusal}");
+    fs::write(&key, "5f".repeat(32))?;
+    let refusal = backups.refusal(&[])?;
+    ensure!(refusal.contains("encrypted with another key"), "{refusal}");
+    Ok(())
+}
+
+#[test]
+fn a_damaged_file_is_avoided_or_refused() -> Result<()> {
+    let backups = Backups::new()?;
+    let (mut cluster, caller) = start(&backups, &[])?;
+    // More than one chunk of an upload, in the journal and in the second snapshot.
+    fill(&caller, "large/", 9, 1_000_000)?;
+    let first = format!("--at={}", caller.put("key", "value-one")?);
+    caller.put("key", "value-two")?;
+    restart(&mut cluster, &backups)?;
+    wait::until("it is checked", || Ok(backups.files("checked")?.len() == 2))?;
+    caller.put("key", "value-three")?;
+    cluster.member(0).terminate()?;
+    let verify = || -> Result<(bool, String)> {
+        let verified = backups.kvctl("verify", &[])?;
+        Ok((verified.status.success(), String::from_utf8(verified.stdout)?))
+    };
+    let (is_whole, said) = verify()?;
+    ensure!(is_whole && said.matches("recorded hashes match").count() == 2, "{said}");
+
+    let newest = backups.files("snapshot.db")?.pop().context("a snapshot")?;
+    let mut content = fs::read(&newest)?;
+    content[100_000] ^= 1;
+    fs::write(&newest, content)?;
+    let restored = backups.restore(&[])?;
+    ensure!(restored.value("key")?.as_deref() == Some("value-three"));
+    ensure!(restored.said.contains("snapshot.db: its SHA-256"), "{}", restored.said);
+    ensure!(!verify()?.0, "verify accepts a damaged snapshot");
+
+    let part = backups.files(".log")?.remove(0);
+    let whole = fs::read(&part)?;
+    fs::write(&part, &whole[..whole.len() - 1])?;
+    let refusal = backups.refusal(&[&first])?;
+    ensure!(refusal.contains("has a gap") && refusal.contains("was damaged"), "{refusal}");
+    fs::remove_file(part)?;
+    let refusal = backups.refusal(&[])?;
+    ensure!(refusal.contains("the journal has a gap after revision 1"), "{refusal}");
+    ensure!(backups.list()?[0]["gap_until"].is_string());
+    Ok(())
+}
+
+#[test]
+fn an_empty_start_neither_hides_nor_deletes_the_backup() -> Result<()> {
+    let backups = Backups::new()?;
+    let (mut cluster, caller) = start(&backups, &["--backup-every=10s", "--backup-keep=1s"])?;
+    let precious = format!("--at={}", caller.put("key", "precious")?);
+    cluster.member(0).terminate()?;
+    let (original, listed) = (backups.files("")?, backups.list()?);
+    fs::remove_dir_all(cluster.member(0).data_dir())?;
+    cluster.member(0).restart()?;
+    backups.wait_for(listed.len() + 1)?;
+    let mut own = backups.files("snapshot.db")?;
+    own.retain(|file| !original.contains(file));
+    wait::until("it deletes its own first snapshot", || Ok(!own.iter().any(|file| file.exists())))?;
+    ensure!(original.iter().all(|file| file.exists()), "it deleted a file of the lost cluster");
+
+    ensure!(backups.restore(&[&precious])?.value("key")?.as_deref() == Some("precious"));
+    let (refusal, history) = (backups.refusal(&[])?, listed[0]["history"].as_str().context("id")?);
+    ensure!(
+        refusal.contains("2 histories could be meant") && refusal.contains(history),
+        "{refusal}"
+    );
+    ensure!(backups.restore(&["--history", history])?.value("key")?.is_some());
+    Ok(())
+}
+
+#[test]
+fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()> {
+    let backups = Backups::new()?;
+    let (mut cluster, caller) =
+        start(&backups, &["--snapshot-count=5", "--snapshot-catchup-entries=2"])?;
+    let endpoint = cluster.endpoints().remove(0);
+    cluster.member(0).terminate()?;
+    let (location, away) =
+        (backups.directory.path().join("backups"), backups.directory.path().join("away"));
+    let unfinished = backups.files("snapshot.db")?.remove(0).with_file_name("snapshot.db#1f");
+    fs::write(&unfinished, "the beginning")?;
+    fs::rename(&location, &away)?;
+    fs::write(&location, "not a directory")?;
+    cluster.member(0).restart()?;
+    let during = format!("--at={}", caller.put("key", "during the outage")?);
+    (0..100).try_for_each(|_| caller.put("later", "a little").map(drop))?;
+    wait::until("doctor tells", || {
+        Ok(doctor(&cluster)?.contains("the journal of the backup fails"))
+    })?;
+    cluster.member(0).kill()?;
+    fs::remove_file(&location)?;
+    fs::rename(&away, &location)?;
+    cluster.member(0).restart()?;
+    wait::ok("the journal goes on", || backups.restore(&[&during]))?;
+    wait::until("the interrupted upload is deleted", || Ok(!unfinished.exists()))?;
+    wait::until("doctor is content", || Ok(!doctor(&cluster)?.contains("backup")))?;
+
+    // Without the flag, the member keeps no log for the backup.
+    cluster.member(0).terminate()?;
+    let flags = cluster.member(0).arguments().to_vec();
+    cluster.member(0).arguments_mut().retain(|flag| !flag.starts_with("--backup-to"));
+    cluster.member(0).restart()?;
+    let lost = format!("--at={}", caller.put("key", "in the gap")?);
+    forget_log(&endpoint)?;
+    *cluster.member(0).arguments_mut() = flags;
+    restart(&mut cluster, &backups)?;
+    wait::until("the metrics show the gap", || {
+        Ok(metric(&endpoint, "kvd_backup_gaps")? == Some(1))
+    })?;
+    wait::until("doctor tells", || Ok(doctor(&cluster)?.contains("the backup has gaps (1)")))?;
+    ensure!(backups.list()?.iter().filter(|span| span["gap_until"].is_string()).count() == 1);
+    ensure!(backups.refusal(&[&lost])?.contains("the journal has a gap"));
+    ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("in the gap"));
     Ok(())
 }

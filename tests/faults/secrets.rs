@@ -2,13 +2,14 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
-use kvd_kit::{programs, wait};
+use kvd_kit::programs;
 use kvd_tests::auth::{guarded, run_all};
-use kvd_tests::snapshot::{restore, run};
+use kvd_tests::backups::Backups;
+use kvd_tests::snapshot::run;
 use kvd_tests::tokens::Token;
 
 fn flags(more: &[&str]) -> Vec<String> {
@@ -63,35 +64,32 @@ fn a_restored_cluster_has_a_secret_of_its_own() -> Result<()> {
 
 #[test]
 fn backups_are_private_and_lack_the_secret() -> Result<()> {
-    let folder = memory_folder()?;
-    let backups = folder.path().join("backups");
-    fs::create_dir(&backups)?;
-    fs::set_permissions(&backups, Permissions::from_mode(0o755))?;
-    let url = format!("file://{}", backups.display());
-    let flags = flags(&[&format!("--backup-to={url}")]);
-    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &flags)?;
-    let list = || run(&programs::kvctl()?, &["snapshot", "list", &url]);
-    wait::until("there is a snapshot", || Ok(!list()?.is_empty()))?;
+    let backups = Backups::new()?;
+    let location = backups.directory.path().join("backups");
+    // As release a91b04f leaves it.
+    let earlier = location.join("2020-01-01T00-00-00.000Z_r1");
+    fs::create_dir_all(&earlier)?;
+    fs::write(earlier.join("other"), "")?;
+    for path in [&location, &earlier, &earlier.join("other")] {
+        fs::set_permissions(path, Permissions::from_mode(0o755))?;
+    }
+    let flags = flags(&[&format!("--backup-to={}", backups.url)]);
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &flags)?;
+    backups.wait_for(1)?;
     guarded(&cluster)?;
     let token = Token::of_root(&cluster.endpoints()[0], "r")?;
     run_all(&cluster, &["--user root:r put last the-end"])?;
-    let entries = |folder: &Path| -> Result<Vec<PathBuf>> {
-        fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
-    };
-    let chain = entries(&backups)?.remove(0);
-    let content = wait::ok("the journal has the last write, and all files are private", || {
-        let mut content = Vec::new();
-        for file in entries(&chain)? {
-            ensure!(is_private(&file)?, "{}", file.display());
-            content.extend(fs::read(file)?);
-        }
-        ensure!(content.windows(7).any(|bytes| bytes == b"the-end"));
-        Ok(content)
-    })?;
-    ensure!(is_private(&chain)? && !token.has_secret_in(&content)?);
+    cluster.member(0).terminate()?;
+    let mut content = Vec::new();
+    for file in backups.files("")? {
+        let mut below = file.ancestors().take_while(|path| *path != location);
+        ensure!(below.all(|path| is_private(path).is_ok_and(|it| it)), "{}", file.display());
+        content.extend(fs::read(file)?);
+    }
+    ensure!(content.windows(7).any(|bytes| bytes == b"the-end"));
+    ensure!(!is_private(&location)? && !token.has_secret_in(&content)?);
 
-    let place = restore(&programs::kvctl()?, url.as_ref(), folder.path(), &[])?;
-    let restored = Cluster::start_at(&Program::kvd()?, vec![place], &[])?;
+    let restored = backups.restore(&[])?.cluster;
     let endpoint = &restored.endpoints()[0];
     ensure!(Token::of_root(endpoint, "r")?.is_valid_at(endpoint)? && !token.is_valid_at(endpoint)?);
     Ok(())

@@ -4,6 +4,7 @@
 
 mod adopt;
 mod auth;
+mod backups;
 mod chart;
 mod clients;
 mod data_dir;

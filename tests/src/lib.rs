@@ -10,6 +10,7 @@
 //! `README.md` says how to run the tests.
 
 pub mod auth;
+pub mod backups;
 pub mod etcd_client;
 pub mod etcdctl;
 pub mod fault;

@@ -1,4 +1,4 @@
-//! The commands of `operate.md`, `migrate.md`, `security.md` and `kubernetes.md` in `server/docs`, exactly as written
+//! The commands of `operate.md`, `backup.md`, `migrate.md`, `security.md` and `kubernetes.md` in `server/docs`, exactly as written
 //! there, with real members.
 //!
 //! Each section of the first page is one shell, which starts with the blocks before the first section; each other page

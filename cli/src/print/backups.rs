@@ -8,7 +8,19 @@ use serde_json::json;
 
 use super::{Columns, size, terminal};
 
+/// Scripts read four columns, so the others appear only if those four would hide another history or a gap.
 pub(super) fn columns(spans: &[Span]) -> Columns {
+    let is_plain =
+        spans.iter().all(|span| span.history == spans[0].history && span.gap_until.is_none());
+    let mut columns = all_columns(spans);
+    if is_plain {
+        columns.titles.truncate(4);
+        columns.rows.iter_mut().for_each(|row| row.truncate(4));
+    }
+    columns
+}
+
+fn all_columns(spans: &[Span]) -> Columns {
     let row = |span: &Span| {
         vec![
             text(span.from),
@@ -83,7 +95,6 @@ fn text(time: SystemTime) -> String {
 mod tests {
     use super::*;
 
-    /// Scripts read the first four columns of release a91b04f.
     #[test]
     fn a_backup_is_a_line() {
         let from = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000);
@@ -100,6 +111,8 @@ mod tests {
         let time = "2023-11-14T22:13:20Z";
         let gap = format!("gap until {time}");
         assert_eq!(columns(&span).rows, [[time, time, "7", "1.5 MB", "9", "unknown", "0a", &gap]]);
+        let plain = [Span { gap_until: None, ..span[0].clone() }];
+        assert_eq!(columns(&plain).rows, [[time, time, "7", "1.5 MB"]]);
         let json: serde_json::Value = serde_json::from_str(&json(&span)).unwrap();
         let expected = json!([{
             "from": time, "to": time, "revision": 7, "bytes": 1_500_000,

@@ -19,7 +19,7 @@ mod seal;
 mod store;
 mod writer;
 
-pub use self::plan::{Moment, PRECISION, Position, Span};
+pub use self::plan::{Moment, Position, Span};
 pub use self::recovery::{Recovered, Request, Verified};
 pub use self::repository::Repository;
 pub use self::seal::Key;

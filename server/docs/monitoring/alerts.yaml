@@ -98,19 +98,30 @@ groups:
           summary: "{{ $labels.instance }} has not compacted for {{ $value }} s"
           description: A client has been reading old data for this long, for example a backup.
       - alert: KvdBackupOld
-        expr: time() - max by (job) (kvd_backup_newest_timestamp_seconds > 0) > 900
+        expr: >-
+          time() - max by (job) (kvd_backup_newest_timestamp_seconds > 0) > 900
+          or max by (job) (kvd_backup_behind_seconds) > 900
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.job }} lacks the writes of the last {{ $value }} s"
           description: It normally lacks a few seconds. The leader's log says why.
       - alert: KvdBackupFails
-        expr: sum by (job) (increase(kvd_backup_failures_total[15m])) > 5
+        expr: >-
+          sum by (job) (increase(kvd_backup_failures_total[15m])) > 5
+          or sum by (job) (min_over_time(kvd_backup_failing{step!="cleanup"}[15m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} backups of {{ $labels.job }} could not be written or checked in 15 minutes"
           description: The leader's log says why, for example that the object store refuses the credentials.
+      - alert: KvdBackupGap
+        expr: max by (job) (kvd_backup_gaps) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.job }} has {{ $value }} gaps"
+          description: No restore can go back to these periods. `kvctl snapshot list` shows them.
       - alert: KvdAlarm
         expr: max by (job, alarm, member) (kvd_alarm) == 1
         labels: {severity: critical}

@@ -119,18 +119,30 @@ tests:
       - {series: 'kvd_backup_newest_timestamp_seconds{job="old",instance="b"}', values: '0+0x40'}
       - {series: 'kvd_backup_newest_timestamp_seconds{job="new",instance="c"}', values: '0+60x40'}
       - {series: 'kvd_backup_newest_timestamp_seconds{job="none",instance="d"}', values: '0+0x40'}
+      - {series: 'kvd_backup_behind_seconds{job="never",instance="e"}', values: '0+60x40'}
+      - {series: 'kvd_backup_gaps{job="old",instance="a"}', values: '1+0x40'}
+      - {series: 'kvd_backup_gaps{job="new",instance="c"}', values: '0+0x40'}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertname="KvdBackupOld", alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{labels: '{alertname="KvdBackupOld", job="old"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="KvdBackupOld", job="old"}', value: 1}
+          - {labels: '{alertname="KvdBackupOld", job="never"}', value: 1}
+      - expr: count by (alertname, job) (ALERTS{alertname="KvdBackupGap", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KvdBackupGap", job="old"}', value: 1}]
   - interval: 1m
     input_series:
       - {series: 'kvd_backup_failures_total{job="bad",instance="a"}', values: '0+6x40'}
       - {series: 'kvd_backup_failures_total{job="good",instance="b"}', values: '1+0x40'}
+      - {series: 'kvd_backup_failing{job="good",instance="b",step="cleanup"}', values: '1+0x40'}
+      - {series: 'kvd_backup_failing{job="slow",instance="c",step="snapshot"}', values: '1+0x40'}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertname="KvdBackupFails", alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{labels: '{alertname="KvdBackupFails", job="bad"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="KvdBackupFails", job="bad"}', value: 1}
+          - {labels: '{alertname="KvdBackupFails", job="slow"}', value: 1}
   - interval: 1m
     input_series:
       - {series: 'kvd_alarm{instance="a",member="1",alarm="NOSPACE"}', values: '1+0x10'}

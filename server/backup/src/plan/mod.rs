@@ -25,7 +25,7 @@ pub(crate) use self::name::{Directory, Name, Point, Roster};
 use crate::store::Object;
 
 /// The most by which the date of an entry may be late. If a date is less certain, a restore to that time is refused.
-pub const PRECISION: Duration = Duration::from_secs(3);
+pub(crate) const PRECISION: Duration = Duration::from_secs(3);
 
 /// Ranges that an error names for one history. `snapshot list` shows all.
 const RANGES_SHOWN: usize = 5;

@@ -20,7 +20,8 @@ fn point(index: u64, uptime: u64, time: u64) -> Point {
 
 fn chain(begun: u64, revision: i64, parts: &[(u32, u64)]) -> Vec<String> {
     let time = |seconds| shown(at(seconds)).replace(':', "-");
-    let parts = parts.iter().map(|(number, until)| format!("journal-{number:08}_{}.log", time(*until)));
+    let parts =
+        parts.iter().map(|(number, until)| format!("journal-{number:08}_{}.log", time(*until)));
     let files = parts.chain(["snapshot.db".to_owned()]);
     files.map(|file| format!("{}_r{revision}/{file}", time(begun))).collect()
 }
@@ -127,7 +128,8 @@ fn format_1_tells_an_empty_start_and_a_rehearsal_from_its_cluster() {
 
 #[test]
 fn an_upgraded_cluster_is_one_line_of_history() {
-    let with = |snapshot| catalog(&[chain(0, 1, &[(0, 10)])], &[(4, 20)], &[Name::Snapshot(snapshot)]);
+    let with =
+        |snapshot| catalog(&[chain(0, 1, &[(0, 10)])], &[(4, 20)], &[Name::Snapshot(snapshot)]);
     let upgraded = with(point(25, 0, 50));
     assert_eq!(route(&upgraded, Moment::Newest).unwrap().begun, at(50));
     assert_eq!(route(&upgraded, Moment::Revision(3)).unwrap().begun, at(0));

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use kvd_backup::Schedule;
+use kvd_backup::{Moment, Schedule};
 use kvd_core::command::{Command, DeleteRange, Put};
 use kvd_core::ids::LeaseId;
 use kvd_core::range::KeyRange;
@@ -128,11 +128,15 @@ impl World {
         let end = Instant::now() + time;
         while Instant::now() < end {
             let key = format!("k{}", self.rng.random_range(0..5)).into();
-            let value = self.rng.random::<u64>().to_string().repeat(self.rng.random_range(1..9)).into();
+            let value =
+                self.rng.random::<u64>().to_string().repeat(self.rng.random_range(1..9)).into();
             line.commit(match self.rng.random_bool(0.2) {
-                true => Command::DeleteRange(DeleteRange { range: KeyRange::Key(key), prev_kv: false }),
+                true => {
+                    Command::DeleteRange(DeleteRange { range: KeyRange::Key(key), prev_kv: false })
+                }
                 false => {
-                    let (lease, prev_kv, ignore_value, ignore_lease) = (LeaseId(0), false, false, false);
+                    let (lease, prev_kv, ignore_value, ignore_lease) =
+                        (LeaseId(0), false, false, false);
                     Command::Put(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
                 }
             });
@@ -160,7 +164,10 @@ impl World {
                 }
                 line.kill_all();
                 sleep(time).await;
+                let down = self.clock.now() - time / 2;
                 line.start_all(next);
+                self.write(&line, Duration::from_secs(3)).await;
+                self.try_a_restore(Moment::Time(down)).await?;
             }
             Fault::Outage | Fault::LongOutage => {
                 self.bucket.borrow_mut().is_down = true;
@@ -208,7 +215,8 @@ impl World {
                 false => sleep(time).await,
             }
             if self.rng.random_bool(0.5) {
-                self.try_a_restore().await?;
+                let moment = self.any_moment();
+                self.try_a_restore(moment).await?;
             }
             let fault = *self.faults.choose(&mut self.rng).context("there are no faults")?;
             self.strike(fault).await?;
@@ -240,7 +248,8 @@ impl World {
 
 /// Runs one seed, and returns its events.
 fn run(seed: u64) -> Result<BTreeSet<String>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let mut rng = StdRng::seed_from_u64(seed);
         let bucket = Bucket::new(StdRng::seed_from_u64(!seed));
@@ -250,7 +259,8 @@ fn run(seed: u64) -> Result<BTreeSet<String>> {
         let clock = Clock(Instant::now());
         let (lines, seen, scratch) = (Vec::new(), BTreeSet::new(), tempfile::tempdir()?);
         let established = clock.now();
-        let mut world = World { rng, clock, bucket, lines, present: 0, established, faults, seen, scratch };
+        let mut world =
+            World { rng, clock, bucket, lines, present: 0, established, faults, seen, scratch };
         let lived = world.live().await;
         lived.with_context(|| format!("seed {seed} with {:?}", world.faults))?;
         Ok(world.seen)
@@ -267,7 +277,10 @@ fn a_restore_is_exact_or_refused() -> Result<()> {
     }
     let faults = FAULTS.map(|fault| format!("{fault:?}"));
     for event in faults.iter().map(String::as_str).chain(["gaps", "snapshots deleted"]) {
-        ensure!(seen.contains(event) || (seeds.len() as u64) < SEEDS, "these seeds have no {event}");
+        ensure!(
+            seen.contains(event) || (seeds.len() as u64) < SEEDS,
+            "these seeds have no {event}"
+        );
     }
     Ok(())
 }

@@ -74,9 +74,16 @@ struct Running {
 
 impl Line {
     /// A cluster with the same id as all others. Its disks are new, or have this beginning of another line's log.
-    pub(super) fn new(access: Access, schedule: Schedule, clock: Clock, log: &[Committed]) -> Rc<Self> {
-        let mut state = State::open(Arc::new(MemStore::new()), Options::DEFAULT).expect("it is empty");
-        log.iter().for_each(|it| drop(state.apply(&it.entry, false).expect("it was applied before")));
+    pub(super) fn new(
+        access: Access,
+        schedule: Schedule,
+        clock: Clock,
+        log: &[Committed],
+    ) -> Rc<Self> {
+        let mut state =
+            State::open(Arc::new(MemStore::new()), Options::DEFAULT).expect("it is empty");
+        log.iter()
+            .for_each(|it| drop(state.apply(&it.entry, false).expect("it was applied before")));
         state.publish();
         let line = Self {
             log: RefCell::new(log.to_vec()),
@@ -137,7 +144,8 @@ impl Line {
     pub(super) fn start(self: &Rc<Self>, number: usize) {
         let (line, (stop, stopped)) = (Rc::clone(self), oneshot::channel());
         let task = tokio::task::spawn_local(async move {
-            let (repository, schedule) = (Repository::new(line.access.clone(), None), line.schedule);
+            let (repository, schedule) =
+                (Repository::new(line.access.clone(), None), line.schedule);
             let stop = async { drop(stopped.await) };
             kvd_backup::write(&Node { line, number }, &repository, schedule, stop).await;
         });

@@ -39,7 +39,8 @@ impl World {
 
     /// The restored state or the refusal; an error if the state is not the acknowledged one.
     async fn restore(&self, moment: Moment, history: Option<&str>) -> Result<Result<Position>> {
-        let request = Request { moment, history, scratch: self.scratch.path(), skip_hash_check: false };
+        let request =
+            Request { moment, history, scratch: self.scratch.path(), skip_hash_check: false };
         let mut recovered = match self.repository().recover(request).await {
             Ok(recovered) => recovered,
             Err(refusal) => return Ok(Err(refusal.context(format!("restoring {moment:?}")))),
@@ -60,7 +61,7 @@ impl World {
         Ok(Ok(at))
     }
 
-    fn any_moment(&mut self) -> Moment {
+    pub(super) fn any_moment(&mut self) -> Moment {
         let (now, last) = (self.clock.now(), self.line().last().revision.0);
         match self.rng.random_range(0..5) {
             0 => Moment::Newest,
@@ -71,9 +72,8 @@ impl World {
     }
 
     /// At any time, a restore is exact or refused.
-    pub(super) async fn try_a_restore(&mut self) -> Result<()> {
-        let (moment, history) = (self.any_moment(), self.history().ok());
-        let history = history.filter(|_| self.rng.random_bool(0.7));
+    pub(super) async fn try_a_restore(&mut self, moment: Moment) -> Result<()> {
+        let history = self.history().ok().filter(|_| self.rng.random_bool(0.7));
         self.restore(moment, history.as_deref()).await.map(drop)
     }
 
@@ -89,7 +89,10 @@ impl World {
         }
         let is_gap = |span: &&kvd_backup::Span| span.history == history && span.gap_until.is_some();
         if let Some(gap) = spans.iter().find(is_gap) {
-            ensure!(line.purged.get().0 > 0, "the log had all entries, but there is a gap: {gap:?}");
+            ensure!(
+                line.purged.get().0 > 0,
+                "the log had all entries, but there is a gap: {gap:?}"
+            );
             ensure!(line.health.borrow().gaps > 0, "the metrics do not show the gap {gap:?}");
             self.count("gaps");
             return Ok(());
@@ -115,7 +118,8 @@ impl World {
     /// Whatever happens to one file, a restore is exact or refused. An older snapshot replaces a damaged one.
     pub(super) async fn check_damage(&mut self) -> Result<()> {
         let (history, whole) = (self.history()?, self.bucket.borrow().files.clone());
-        let own = |end| whole.keys().filter(|it| it.contains(&history) && it.ends_with(end)).collect();
+        let own =
+            |end| whole.keys().filter(|it| it.contains(&history) && it.ends_with(end)).collect();
         let (snapshots, parts): (Vec<_>, Vec<_>) = (own(".db"), own(".log"));
         let spans = self.repository().spans().await?;
         let has_gap = spans.iter().any(|span| span.history == history && span.gap_until.is_some());
@@ -129,8 +133,12 @@ impl World {
                 let restored = self.restore(Moment::Newest, Some(&history)).await?;
                 ensure!(has_gap || restored? == self.line().last(), "an older state came back");
                 if is_flipped {
-                    let verified = self.repository().verify(Some(&history), self.scratch.path()).await?;
-                    ensure!(verified.iter().any(|one| one.fault.is_some()), "verify found no damage");
+                    let verified =
+                        self.repository().verify(Some(&history), self.scratch.path()).await?;
+                    ensure!(
+                        verified.iter().any(|one| one.fault.is_some()),
+                        "verify found no damage"
+                    );
                 }
             }
             self.bucket.borrow_mut().files = whole.clone();

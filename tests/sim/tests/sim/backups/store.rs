@@ -78,7 +78,10 @@ impl Access {
         let (latency, fate) = {
             let bucket = &mut *self.bucket.borrow_mut();
             let fate = if bucket.is_flaky { bucket.rng.random_range(0..60) } else { 59 };
-            (Duration::from_millis(bucket.rng.random_range(5..300)), if bucket.is_down { 0 } else { fate })
+            (
+                Duration::from_millis(bucket.rng.random_range(5..300)),
+                if bucket.is_down { 0 } else { fate },
+            )
         };
         if fate == 0 {
             sleep(latency).await;
@@ -121,7 +124,9 @@ impl Store for Access {
         self.request(move |bucket, _| {
             let rest = bucket.files.get(&path).ok_or_else(missing)?.0.slice(offset..);
             let chunks = match bucket.is_flaky && rest.len() > 1 && bucket.rng.random_bool(0.3) {
-                true => vec![Ok(rest.slice(..rest.len() / 2)), Err(io::Error::other("it broke off"))],
+                true => {
+                    vec![Ok(rest.slice(..rest.len() / 2)), Err(io::Error::other("it broke off"))]
+                }
                 false => vec![Ok(rest)],
             };
             Ok(stream::iter(chunks).boxed_local())
@@ -145,7 +150,8 @@ impl Store for Access {
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
             bucket.touch(line, &path);
-            bucket.deleted += usize::from(bucket.files.remove(&path).is_some() && path.ends_with(".db"));
+            bucket.deleted +=
+                usize::from(bucket.files.remove(&path).is_some() && path.ends_with(".db"));
             Ok(())
         })
         .await
