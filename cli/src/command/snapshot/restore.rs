@@ -12,7 +12,7 @@ use super::backups::{self, Selection};
 use crate::command::Outcome;
 use crate::failure::Failure;
 use crate::name;
-use crate::progress::Progress;
+use crate::progress::{self, Progress};
 
 /// More writes than a cluster receives between a snapshot and its loss.
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
@@ -85,6 +85,8 @@ impl Restore {
         let progress = Progress::new(&format!("restoring {}", file.display()));
         let (restored, lines) = self.restore(&options).await?;
         drop(progress);
+        // Before the result, which stays the last line for scripts that read both streams.
+        lines.iter().for_each(|line| progress::note(line));
         let line = format!(
             "Restored member {} of cluster {} at revision {} into {}\n",
             restored.member_id,
@@ -92,7 +94,7 @@ impl Restore {
             restored.revision,
             restored.data_dir.display()
         );
-        Ok(Outcome { stderr: [lines, restored.warnings].concat(), ..Outcome::printed(line) })
+        Ok(Outcome { stderr: restored.warnings, ..Outcome::printed(line) })
     }
 
     /// Restores a file or a backup. Also returns the lines that say which state the backup gave.
