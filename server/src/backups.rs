@@ -32,17 +32,18 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    /// Writes backups from the time when the member is ready.
+    /// Writes backups from the time when the member is ready, if there is a location for them.
     pub(crate) fn start(
-        config: &BackupConfig,
+        config: Option<&BackupConfig>,
         node: &Arc<Node>,
         meters: &BackupMeters,
     ) -> anyhow::Result<Self> {
+        let (stop, (end, ended)) = (Shutdown::new(), oneshot::channel());
+        let Some(config) = config else { return Ok(Self { stop, ended }) };
         let key = config.key_file.as_deref().map(Key::read).transpose()?;
         let location = Location::new(&config.to)?;
         let schedule = Schedule { every: config.every, kept: config.kept };
         let source = Source { node: Arc::clone(node), meters: meters.clone() };
-        let (stop, (end, ended)) = (Shutdown::new(), oneshot::channel());
         let (told, mut readiness) = (stop.clone(), node.readiness());
         meters.enable();
         source.keep_log_after(Index(0));

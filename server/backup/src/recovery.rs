@@ -17,7 +17,7 @@ use kvd_offline::SnapshotFile;
 use self::replay::{Hashes, Replay};
 use crate::part;
 use crate::plan::earlier::{self, Chain, Content};
-use crate::plan::{Catalog, Damaged, Moment, Route, Span, describe, shown};
+use crate::plan::{Catalog, Damaged, History, Moment, Recorded as _, Route, Span, describe, shown};
 use crate::repository::{ReadError, Repository};
 use crate::store::Store;
 
@@ -126,6 +126,7 @@ impl<S: Store> Repository<S> {
                     span.gap_until.map(|end| format!("the journal has a gap until {}", shown(end)));
                 all.push(match self.replay(&route, Some(&hashes), scratch).await {
                     Ok(replay) => Verified { fault: gap, ..replay.finish(span.history).verified() },
+                    Err(ReadError::Damaged(..)) if self.has_expired(&route).await? => continue,
                     Err(error) => {
                         let fault = Some(format!("{:#}", error.into_error()));
                         let Span { history, revision, from: time, .. } = span;
@@ -135,6 +136,14 @@ impl<S: Store> Repository<S> {
             }
         }
         Ok(all)
+    }
+
+    /// Whether a leader has deleted the route's snapshot and all older ones since the listing.
+    async fn has_expired(&self, route: &Route) -> anyhow::Result<bool> {
+        let histories = History::all(&self.store.list(Arc::new(Catalog::has_backups)).await?);
+        let own = histories.iter().find(|it| route.snapshot.starts_with(&it.directory.to_string()));
+        let first = own.and_then(|history| history.routes().into_iter().next());
+        Ok(first.is_some_and(|first| first.snapshot > route.snapshot))
     }
 
     async fn replay<'a>(

@@ -90,8 +90,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         let metrics = Arc::new(metrics(&config, &node, &meters));
         let stop_listening = Shutdown::new();
         let mut serving = ports.serve(&config, &node, &metrics, &shutdown, &stop_listening)?;
-        let backups = config.backup.as_ref().map(|to| Backups::start(to, &node, &meters.backups));
-        let backups = backups.transpose()?;
+        let backups = Backups::start(config.backup.as_ref(), &node, &meters.backups)?;
         // This thread serves clients. Consensus has its own thread, which was started before and keeps its priority.
         give_way(nice_of_clients(&config));
         tokio::spawn(systemd::tell(Arc::clone(&node), shutdown.clone()));
@@ -112,9 +111,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             node.drain().await;
             stop_listening.begin();
             while serving.join_next().await.is_some() {}
-            if let Some(backups) = backups {
-                backups.stop().await;
-            }
+            backups.stop().await;
             node.stop().await;
             traces.stop().await;
         };
