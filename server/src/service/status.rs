@@ -209,6 +209,11 @@ fn unavailability(unavailable: Unavailable) -> (Code, &'static str) {
         ),
         Unavailable::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
         Unavailable::Diverged => (Code::Unavailable, DIVERGED),
+        // With the code Unavailable, etcd's clients would resume their watches forever without reporting an error.
+        Unavailable::Moved => (
+            Code::FailedPrecondition,
+            "kvd: another cluster has taken over by `kvctl migrate switch`; use its addresses",
+        ),
         // The next two errors are ours: in etcd, a snapshot can keep old data in the database without limit.
         Unavailable::TooManyBackups => (
             Code::ResourceExhausted,
@@ -258,7 +263,7 @@ mod tests {
         let every = every!(Unavailable:
             NoLeader, LeaderChanged, Timeout, TimeoutLeaderFail, TimeoutConnectionLost, TimeoutApplied,
             DeadlineExceeded, TooManyRequests, Stopped, Diverged, Unhealthy, TooManyBackups, BackupTooSlow, NoSpace, Learner, NotCapable,
-            MemberSilent,
+            MemberSilent, Moved,
         );
         every.into_iter()
     }

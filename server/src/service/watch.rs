@@ -89,6 +89,7 @@ impl Client {
             () = self.serve(requests) => {}
             () = self.tick() => {}
             () = leader_lost => self.stream.end(Unavailable::NoLeader),
+            () = self.node.moved() => self.stream.end(Unavailable::Moved),
             () = self.shutdown.begun() => self.stream.end(Unavailable::Stopped),
         }
     }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::command::AlarmKind;
+use kvd_core::ids::MemberId;
 
 use super::Node;
+use super::migration::MOVED;
 use crate::shutdown::Shutdown;
 
 /// How often the alarms are checked.
@@ -19,7 +21,8 @@ pub(crate) async fn tell(node: Arc<Node>, shutdown: Shutdown) {
         let now: BTreeSet<_> = node.view().alarms().iter().copied().collect();
         for (member, kind) in now.difference(&known) {
             let name = node.name_of(*member);
-            tracing::warn!(%member, name, alarm = kind.name(), advice = advice(*kind), "alarm");
+            let advice = advice(*member, *kind);
+            tracing::warn!(%member, name, alarm = kind.name(), advice, "alarm");
         }
         for (member, kind) in known.difference(&now) {
             let name = node.name_of(*member);
@@ -33,8 +36,11 @@ pub(crate) async fn tell(node: Arc<Node>, shutdown: Shutdown) {
     }
 }
 
-fn advice(kind: AlarmKind) -> &'static str {
+fn advice(member: MemberId, kind: AlarmKind) -> &'static str {
     match kind {
+        _ if (member, kind) == MOVED => {
+            "another cluster has taken over: stop this one, or run `kvctl migrate undo`"
+        }
         AlarmKind::NoSpace => {
             "writes that add data are refused: compact history, delete keys or raise --quota-backend-bytes"
         }

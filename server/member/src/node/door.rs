@@ -22,6 +22,7 @@ use kvd_storage::space::Level;
 
 use super::backup::Backup;
 use super::leases::LeaseFound;
+use super::migration::{changes_hold, check_not_moved};
 use super::quota::quota_bytes;
 use super::request::{Consistency, MoveRefused, RequestError, Unavailable};
 use super::screening::lacks_role;
@@ -119,6 +120,9 @@ impl Node {
             // Rare steps are boxed, so that the future of each write stays small.
             Box::pin(self.prepare(&mut command)).await?;
         }
+        if changes_hold(&command) {
+            self.permit(caller, Need::Root)?;
+        }
         // Only the token, which the entry does not carry while a member runs an earlier release.
         permit(&self.published.view(), caller, Vec::new)?;
         let audited = audit::Write::begin(caller, &command);
@@ -206,6 +210,13 @@ impl Node {
             Consistency::Linearizable => self.barrier().await?,
         };
         permit(&view, caller, || query.needs())?;
+        // The member's own reads pass, because a failed liveness probe would restart it.
+        if let Err(moved) = check_not_moved(&view)
+            && caller.user.actor().is_some()
+            && query.needs().iter().any(|need| matches!(need, Need::Read(_)))
+        {
+            return Err(moved.into());
+        }
         let (answer, mut share) = self.answer_query(&view, query).await?;
         share.wait_for(caller.client.as_deref());
         Ok((answer, view.revision(), share))
@@ -214,12 +225,14 @@ impl Node {
     /// Opens a stream of watches.
     pub fn watch(&self, caller: &Caller) -> Result<(WatchStream, WatchMessages), RequestError> {
         self.check(caller)?;
+        check_not_moved(&self.view())?;
         Ok(WatchStream::open(&self.watches, caller.clone()))
     }
 
     /// Renews a lease. Returns the seconds granted, or zero if there is no such lease.
     pub async fn lease_renew(&self, caller: &Caller, id: LeaseId) -> Result<i64, RequestError> {
         self.check(caller)?;
+        check_not_moved(&self.view())?;
         self.permit_keys_of(caller, [id], Need::Write)?;
         let granted = self.leases.renew(id).await?;
         self.check_fence()?;

@@ -17,6 +17,7 @@ pub(crate) mod leases;
 mod management;
 pub(crate) mod members;
 mod metered;
+mod migration;
 pub mod peer_side;
 pub(crate) mod presence;
 mod progress;

@@ -69,6 +69,9 @@ pub enum Unavailable {
     /// This member's state differs from the majority's. Serving it would spread wrong data.
     #[error("the state of this member differs from the majority's")]
     Diverged,
+    /// Another cluster has taken over, so this one's keys and leases are stale.
+    #[error("another cluster has taken over")]
+    Moved,
     /// This member is a learner, which does not serve such requests.
     #[error("rpc not supported for learner")]
     Learner,

@@ -3,10 +3,11 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kvd_core::command::{Actor, Command, Proposal};
+use kvd_core::command::{Actor, Command, Proposal, TxnOp};
 use kvd_core::limits::{KEY_WORK, TXN_WORK_MAX};
 use kvd_core::meter::Cost;
 use kvd_core::outcome::{Applied, Hold, Rejection};
+use kvd_core::range::KeyRange;
 use kvd_core::view::View;
 use tokio::time::Instant;
 
@@ -44,6 +45,20 @@ pub(super) fn lacks_role(view: &View, actor: Option<&Actor>) -> bool {
     auth.enabled && actor.is_some_and(lacks_role)
 }
 
+/// The proposal without its first operation, if that only counts one key at a revision. A client that sends writes without
+/// waiting for their responses orders them in this way. The revision is then still on its way to the log, so only the state
+/// machine can judge it.
+fn without_order_guard(proposal: &Proposal) -> Option<Proposal> {
+    let mut rest = proposal.clone();
+    let Command::Txn(txn) = &mut rest.command else { return None };
+    let TxnOp::Range(first) = txn.success.first()? else { return None };
+    if !first.count_only || !matches!(first.range, KeyRange::Key(_)) {
+        return None;
+    }
+    txn.success.remove(0);
+    Some(rest)
+}
+
 impl Node {
     /// Proposes a command, unless it would be refused. The share covers the memory of the answer.
     pub(super) async fn screen_and_propose(
@@ -58,6 +73,11 @@ impl Node {
         }
         let mut view = self.view();
         let mut foreseen = self.foresee(&view, &proposal).await;
+        if matches!(foreseen, Err(RequestError::Rejected(Rejection::FutureRevision)))
+            && let Some(rest) = without_order_guard(&proposal)
+        {
+            foreseen = Box::pin(self.foresee(&view, &Arc::new(rest))).await;
+        }
         if matches!(foreseen, Err(RequestError::Rejected(_))) {
             // The reason may have ended a moment ago, through another member.
             view = Box::pin(self.barrier()).await?;

@@ -163,6 +163,7 @@ impl Recipes {
         };
         let changed = tokio::select! {
             changed = changed => changed,
+            () = self.node.moved() => Err(Unavailable::Moved),
             () = self.shutdown.begun() => Err(Unavailable::Stopped),
         };
         changed.map_err(|unavailable| status::status(RequestError::Unavailable(unavailable)))

@@ -4,17 +4,21 @@
 //! leadership first, and each entry is written only under the confirmed leadership, so a leader that was paused ends
 //! nothing. The entries are paced, so that a hundred thousand leases that expire together do not delay clients. Time
 //! without a leader does not count, because clients could not renew.
+//!
+//! While this cluster follows another one, expired leases are renewed instead.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvd_core::codec;
-use kvd_core::command::{Command, LeaseExpire, Proposal};
+use kvd_core::command::{Command, LeaseExpire, LeaseRenew, Proposal};
+use kvd_core::ids::LeaseId;
 use kvd_core::lease::deadlines::Overdue;
 use tokio::time::{Instant, sleep_until};
 
 use super::{LOOK, Leases};
 use crate::limits::{LEASE_EXPIRIES_IN_FLIGHT, LEASE_EXPIRIES_PER_PASS, LEASE_EXPIRY_PACE};
+use crate::node::migration::HOLD;
 use crate::raft::Leadership;
 use crate::shutdown::Shutdown;
 
@@ -81,12 +85,19 @@ impl Leases {
         };
         // Leadership is confirmed before any lease is taken, because entries applied meanwhile may have renewed some. A
         // lease that was taken is offered again only after seconds.
-        let Ok(Some(_view)) = self.confirm(leadership).await else {
+        let Ok(Some(view)) = self.confirm(leadership).await else {
             tracing::debug!("leases are not ended: leadership was not confirmed");
             tokio::time::sleep(LOOK).await;
             return false;
         };
-        let overdue = self.parts.clock.take_overdue(LEASE_EXPIRIES_PER_PASS);
+        let mut overdue = self.parts.clock.take_overdue(LEASE_EXPIRIES_PER_PASS);
+        if view.lease_terms(HOLD).is_some() {
+            let held = overdue.extract_if(.., |overdue| overdue.id != HOLD);
+            let ids: Vec<_> = held.map(|overdue| overdue.id).collect();
+            if !ids.is_empty() && !self.prolong(leadership, ids).await {
+                return false;
+            }
+        }
         for some in overdue.chunks(LEASE_EXPIRIES_IN_FLIGHT) {
             let begun = Instant::now();
             let ends = some.iter().map(|overdue| self.end(leadership, *overdue));
@@ -98,6 +109,13 @@ impl Leases {
             }
         }
         true
+    }
+
+    /// Renews expired leases. Returns whether this member still leads.
+    async fn prolong(&self, leadership: Leadership, ids: Vec<LeaseId>) -> bool {
+        let command = Command::LeaseRenew(LeaseRenew { ids });
+        let proposal = codec::encode_proposal(&Proposal::internal(command));
+        self.parts.raft.write_as(leadership, proposal).await.is_ok()
     }
 
     /// Ends one lease. Returns whether this member still leads.
