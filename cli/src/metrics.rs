@@ -32,8 +32,18 @@ pub(crate) async fn read(
     client: &Client,
     endpoint: &str,
 ) -> Result<String, Failed> {
+    get(global, client, endpoint, "/metrics").await
+}
+
+/// The same for another route. If the response is no success, the error's text is its status.
+pub(crate) async fn get(
+    global: &Global,
+    client: &Client,
+    endpoint: &str,
+    route: &str,
+) -> Result<String, Failed> {
     let (scheme, address, path) = address::parts(endpoint);
-    let path = format!("{path}/metrics");
+    let path = format!("{path}{route}");
     if global.encryption.covers(endpoint) {
         let request = Request::get(path).body(tonic::body::Body::empty())?;
         return text(client.channel().oneshot(request).await?).await;
