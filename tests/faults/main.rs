@@ -15,6 +15,7 @@ mod leases;
 mod locks;
 mod lost_majority;
 mod members;
+mod migrate;
 mod mistakes;
 mod one_history;
 mod opening;

@@ -20,6 +20,7 @@ mod mass_expiry;
 mod measure;
 mod memory;
 mod memory_limit;
+mod migrate;
 mod network;
 mod operator;
 mod packages;

@@ -5,21 +5,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kvd_client::proto::etcdserverpb::{CompactionRequest, WatchCreateRequest};
+use kvd_client::proto::etcdserverpb::alarm_request::AlarmAction;
+use kvd_client::proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, WatchCreateRequest,
+};
 use kvd_client::proto::mvccpb::Event;
 use kvd_client::{Error, Op, Options, Txn, Update};
-use kvd_kit::cluster::{Place, Program};
-use kvd_kit::programs::{self, Etcd};
+use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
+use kvd_kit::programs::Etcd;
 use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::snapshot::{restore, run};
+use kvd_tests::http;
+use kvd_tests::migration::{Migration, kvctl};
+use kvd_tests::snapshot::run;
 
 use super::moves::{ROOT, Release, Stop};
 
@@ -30,7 +34,7 @@ const WRITERS: usize = 4;
 struct Address {
     endpoint: Mutex<String>,
     is_over: AtomicBool,
-    /// Set while no command copies changes, because a switch refuses to begin if over 2,000 revisions are missing.
+    /// Set while no command copies changes, so that the backlog stays small.
     writes_slowly: AtomicBool,
 }
 
@@ -169,6 +173,11 @@ fn events(
             match tokio::time::timeout(Duration::from_millis(50), watch.next()).await {
                 Ok(Some(Ok(Update::Events { events, .. }))) => seen.extend(events),
                 Ok(Some(Ok(Update::Progress { .. }))) | Err(_) => {}
+                // The old cluster is kvd, so the client must move.
+                Ok(Some(Err(end))) if end.to_string().contains("has taken over") => {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    break;
+                }
                 Ok(other) => bail!("the watch ended: {other:?}"),
             }
         }
@@ -180,58 +189,15 @@ fn last(events: &[Event], before: i64) -> i64 {
     events.last().and_then(|event| event.kv.as_ref()).map_or(before, |kv| kv.mod_revision)
 }
 
-/// The commands of a migration between two clusters.
-struct Migration {
-    old: String,
-    new: String,
-}
-
-impl Migration {
-    fn command(&self, words: &[&str]) -> anyhow::Result<Command> {
-        let mut command = programs::command(programs::kvctl()?);
-        command.args(["--endpoints", &self.old, "--user", &ROOT.join(":"), "migrate"]).args(words);
-        if words != ["undo"] {
-            command.args(["--to", &self.new]);
-        }
-        Ok(command)
-    }
-
-    fn run(&self, words: &[&str]) -> anyhow::Result<String> {
-        let output = self.command(words)?.output()?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.success(), "{words:?}: {said}");
-        Ok(String::from_utf8(output.stdout)?)
-    }
-
-    /// Starts a command that goes on; its output is in the test's.
-    fn begin(&self, words: &[&str]) -> anyhow::Result<Running> {
-        Ok(Running(self.command(words)?.stdout(Stdio::null()).spawn()?))
-    }
-}
-
-/// A command that is killed when it is dropped.
-struct Running(Child);
-
-impl Running {
-    fn kill(mut self) -> anyhow::Result<()> {
-        self.0.kill()?;
-        self.0.wait()?;
-        Ok(())
-    }
-
-    fn ends_well(mut self) -> anyhow::Result<()> {
-        let status = wait::some("the command ends", || Ok(self.0.try_wait()?))?;
-        ensure!(status.success(), "the command failed");
-        Ok(())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended.
-        let _ended = self.0.kill();
-        let _reaped = self.0.wait();
-    }
+/// Leaves the old cluster as a `switch` does that is killed after its first step.
+fn stop_writes(stop: &Stop) -> anyhow::Result<()> {
+    let request = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: u64::from_be_bytes(*b"migrate!"),
+        alarm: AlarmType::Nospace.into(),
+    };
+    stop.caller.run(|client| async move { client.alarm(request).await })?;
+    Ok(())
 }
 
 fn alarms(stop: &Stop) -> anyhow::Result<usize> {
@@ -276,50 +242,44 @@ fn migrate(
     revision_compacted: i64,
 ) -> anyhow::Result<Stop> {
     std::fs::create_dir(folder)?;
-    let file = folder.join("snapshot.db");
-    let file_name = file.to_str().context("text")?;
-    let user = ROOT.join(":");
-    let words = ["--endpoints", &old.endpoint, "--user", &user, "snapshot", "save", file_name];
-    run(&programs::kvctl()?, &words)?;
-    let place = match program {
-        Program::Kvd(_) => restore(&programs::kvctl()?, &file, folder, &["--bump-revision=0"])?,
-        Program::Etcd(_) => restore(&release.etcdutl, &file, folder, &[])?,
-    };
-    let migration = Migration { old: old.endpoint.clone(), new: place.client_url() };
-    let follow = migration.begin(&["follow"])?;
-    let new = Stop::start(program, place, &[])?;
+    let etcdutl = matches!(program, Program::Etcd(_)).then_some(release.etcdutl.as_path());
+    let (endpoints, user) = ([old.endpoint.clone()], Some(ROOT.join(":")));
+    let (migration, mut places) = Migration::prepare(&endpoints, user, folder, 1, etcdutl)?;
+    let follow = migration.follow()?;
+    let new = Stop::start(program, places.remove(0), &[])?;
     let begun = revision(&new)?;
     wait::until("changes are copied", || Ok(revision(&new)? > begun + 20))?;
 
     // Killed while it copies; the old cluster compacts meanwhile.
-    follow.kill()?;
+    drop(follow);
     address.writes_slowly.store(true, Ordering::Relaxed);
     let compaction = CompactionRequest { revision: revision_compacted, physical: true };
     old.caller.run(|client| async move { client.compact(compaction).await })?;
-    let found = migration.run(&["follow", "--dry-run"])?;
-    ensure!(found.contains("Nothing is in the way"), "{found}");
+    // A busy machine may be too slow for a while.
+    let found = wait::ok("the dry run passes", || migration.run(&["follow", "--dry-run"]))?;
+    ensure!(found.contains("can keep up") && found.contains("Nothing is in the way"), "{found}");
 
     // A switch without a copy in progress, killed and undone.
-    let switch = migration.begin(&["switch"])?;
-    wait::until("writes stop", || Ok(alarms(&old)? > 0))?;
-    switch.kill()?;
+    stop_writes(&old)?;
     migration.run(&["undo"])?;
     ensure!(alarms(&old)? == 0, "no alarm remains");
     old.caller.put("after", "the undone switch")?;
 
     // The next one gives up by itself.
+    stop_writes(&old)?;
     let refused = migration.run(&["switch", "--give-up-after=1s"]).err().context("no copy")?;
     ensure!(refused.to_string().contains("accepts writes again"), "{refused}");
     ensure!(alarms(&old)? == 0, "no alarm remains");
 
     // A switch that goes on although both commands were killed.
-    let switch = migration.begin(&["switch"])?;
-    wait::until("writes stop", || Ok(alarms(&old)? > 0))?;
-    switch.kill()?;
-    migration.begin(&["follow"])?.kill()?;
-    let follow = migration.begin(&["follow"])?;
+    stop_writes(&old)?;
+    drop(migration.follow()?);
+    let mut follow = migration.follow()?;
     address.writes_slowly.store(false, Ordering::Relaxed);
-    let printed = migration.run(&["switch"])?;
+    let printed = migration.switch()?;
+    let is_readable = old.caller.get("k5").is_ok();
+    ensure!(is_readable == matches!(program, Program::Kvd(_)), "only kvd can refuse reads");
+    ensure!(is_readable == printed.contains("still answers reads"), "{printed}");
     ensure!(printed.contains(new.endpoint.trim_start_matches("http://")), "{printed}");
 
     let last = revision(&old)?;
@@ -333,7 +293,7 @@ fn migrate(
     wait::until("clients write to the new cluster", || Ok(revision(&new)? > before + 50))?;
     ensure!(alarms(&new)? == 0, "the new cluster has no alarm");
     drop(old);
-    follow.ends_well()?;
+    ensure!(follow.wait()?.success(), "follow failed");
     Ok(new)
 }
 
@@ -343,6 +303,8 @@ fn moves(release: Release, stays: bool) -> anyhow::Result<()> {
     let (kvd, etcd) = (Program::kvd()?, Program::Etcd(release.etcd.clone()));
     let old = Stop::start(&etcd, Place::new(folder.path().join("0")), &[])?;
     old.fill(&release)?;
+    // Releases disagree about the permissions of this role.
+    old.etcdctl(&release, &["role", "add", "root"])?;
     let first = revision(&old)? + 1;
     let compacted = first + 10;
     let address = Address {
@@ -404,4 +366,68 @@ fn etcd_3_6_migrates_and_returns() -> anyhow::Result<()> {
 #[test]
 fn etcd_3_7_migrates_and_returns() -> anyhow::Result<()> {
     moves(Release::of(Etcd::V3_7)?, false)
+}
+
+/// The new cluster is etcd, which only renewals keep from ending a lease.
+#[test]
+fn leases_outlast_a_stall_of_the_old_cluster() -> anyhow::Result<()> {
+    const SECONDS: u8 = 7;
+    let (folder, etcdutl) = (memory_folder()?, Etcd::V3_7.program("etcdutl")?);
+    let old = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let source = Caller::new(&old.endpoints())?;
+    let (migration, places) =
+        Migration::prepare(&old.endpoints(), None, folder.path(), 1, Some(&etcdutl))?;
+    let _follow = migration.follow()?;
+    let new = Cluster::start_at(&Program::etcd_of(Etcd::V3_7)?, places, &[])?;
+    let target = Caller::new(&new.endpoints())?;
+    source.run(|client| async move {
+        for id in 1..=300 {
+            client.lease_grant(3_600, id).await?;
+        }
+        let short = client.lease_grant(SECONDS.into(), 0).await?.id;
+        client.commit(Txn::new().then(Op::put_with_lease("k", "v", short))).await
+    })?;
+    wait::until("the key is copied", || Ok(target.get("k")?.is_some()))?;
+    old.members()[0].pause()?;
+    wait::let_pass(Duration::from_secs(u64::from(SECONDS) + 1));
+    ensure!(target.get("k")?.is_some(), "the lease ended in the new cluster first");
+    old.members()[0].resume()?;
+    migration.switch().map(drop)
+}
+
+#[test]
+fn the_dry_run_names_data_in_the_v2_store() -> anyhow::Result<()> {
+    let old = Cluster::start_in_memory(&Program::etcd()?, 1, &["--enable-v2".to_owned()])?;
+    let url = old.endpoints().remove(0);
+    let dry_run = || {
+        let words = ["--endpoints", &url, "migrate", "follow", "--dry-run"];
+        run(&kvctl()?, &words)
+    };
+    let empty = dry_run()?;
+    ensure!(!empty.contains("v2"), "{empty}");
+    ensure!(http::ask(&url, "PUT", "/v2/keys/flannel/config?value=v", "")?.status == 201);
+    let found = dry_run()?;
+    ensure!(found.contains("Not copied: the data in etcd's v2 store: /flannel."), "{found}");
+    Ok(())
+}
+
+/// etcd has no usable hash at the revision of its last compaction.
+#[test]
+fn a_cluster_that_was_just_compacted_migrates() -> anyhow::Result<()> {
+    let folder = memory_folder()?;
+    let old = Cluster::start_in_memory(&Program::etcd_of(Etcd::V3_7)?, 1, &[])?;
+    let source = Caller::new(&old.endpoints())?;
+    let compact = |revision| {
+        let compaction = CompactionRequest { revision, physical: true };
+        source.run(|client| async move { client.compact(compaction).await })
+    };
+    compact(source.put("k", "1")?)?;
+    let (migration, places) = Migration::prepare(&old.endpoints(), None, folder.path(), 1, None)?;
+    let last = source.put("k", "2")?;
+    let _follow = migration.follow()?;
+    let new = Cluster::start_at(&Program::kvd()?, places, &[])?;
+    let target = Caller::new(&new.endpoints())?;
+    wait::until("the change is copied", || Ok(target.get("k")?.is_some_and(|kv| kv.value == "2")))?;
+    compact(last)?;
+    migration.switch().map(drop)
 }

@@ -5,7 +5,8 @@
 //! - [`script`]: transcripts of the etcd API, replayed on kvd or on a real etcd.
 //! - [`etcdctl`], [`etcd_client`]: other clients, against kvd or a real etcd.
 //! - [`manual`]: runs the commands in the manual's pages.
-//! - [`auth`], [`pki`], [`snapshot`], [`tokens`], [`traces`], [`http`], [`process`]: set-ups and calls that many tests need.
+//! - [`auth`], [`migration`], [`pki`], [`snapshot`], [`tokens`], [`traces`], [`http`], [`process`]: set-ups and calls that many
+//!   tests need.
 //!
 //! `README.md` says how to run the tests.
 
@@ -16,6 +17,7 @@ pub mod etcdctl;
 pub mod fault;
 pub mod http;
 pub mod manual;
+pub mod migration;
 pub mod operator;
 pub mod pki;
 pub mod process;

@@ -1,17 +1,21 @@
 //! Revisions of the old cluster as transactions for the new one; pure.
 //!
 //! One revision becomes one transaction with the same changes in the same order, so the new cluster gives it the same
-//! revision. Several transactions are on their way at a time, and a server may execute them in any order. So each has
-//! comparisons that hold only directly after the revision before it. If a transaction arrives early, or twice, it
-//! changes nothing.
+//! revision. Several transactions are in flight at a time, and a server may execute them in any order. So each begins with
+//! a read at the revision before it, which fails the whole transaction if it arrives early. Its comparisons fail if it
+//! was executed already.
 
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
-use kvd_client::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use kvd_client::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
 use kvd_client::proto::mvccpb::event::EventType;
 use kvd_client::proto::mvccpb::{Event, KeyValue};
 use kvd_client::{Compare, Op, Txn};
+use prost::Message as _;
+
+/// The smallest key. As the start and the end of a range, it stands for all keys.
+pub(super) const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 
 /// Operations that one level of a transaction may have, together with the levels around it. etcd's default for
 /// --max-txn-ops.
@@ -44,24 +48,8 @@ impl Change {
         self.puts().map(|kv| kv.lease).filter(|lease| *lease != 0).collect()
     }
 
-    /// A comparison that holds after this change and before it did not, if no other changes than `in_flight` came since
-    /// the last answer. `None` if there is no such comparison: the next change must wait for this one's answer.
-    pub(super) fn trace<'a>(
-        &self,
-        mut in_flight: impl Iterator<Item = &'a Self>,
-    ) -> Option<Compare> {
-        let last = self.events.last()?;
-        let key = &last.kv.as_ref()?.key;
-        if last.r#type() == EventType::Put {
-            return Some(Compare::mod_revision(key.clone()).equals(self.revision));
-        }
-        // The key is also absent before it was created.
-        let created = in_flight.any(|change| change.puts().any(|kv| kv.key == key));
-        (!created).then(|| Compare::absent(key.clone()))
-    }
-
-    /// The transaction. `before` is the trace of the revision before.
-    pub(super) fn transaction(&self, before: Option<Compare>) -> TxnRequest {
+    /// The transaction that repeats this change.
+    pub(super) fn transaction(&self) -> TxnRequest {
         let ops = self.events.iter().filter_map(|event| {
             let KeyValue { key, value, lease, .. } = event.kv.clone()?;
             Some(match event.r#type() {
@@ -69,13 +57,13 @@ impl Change {
                 EventType::Delete => Op::delete(key),
             })
         });
-        self.guarded(before, nested(ops.collect()))
+        self.guarded(ops)
     }
 
     /// First key and end of the range, if this change may be the deletion of a range that is too large to delete key by
     /// key. That is so if the range has exactly as many keys as this change.
     pub(super) fn deleted_range(&self) -> Option<(Bytes, Bytes)> {
-        if self.events.len() <= OPS_MAX || self.puts().next().is_some() {
+        if self.events.len() < OPS_MAX || self.puts().next().is_some() {
             return None;
         }
         let keys = || self.events.iter().filter_map(|event| Some(&event.kv.as_ref()?.key));
@@ -87,7 +75,7 @@ impl Change {
     /// Like `transaction`, for a range that was found to have exactly the keys of this change.
     pub(super) fn deletion(&self, (key, range_end): (Bytes, Bytes)) -> TxnRequest {
         let range = DeleteRangeRequest { key, range_end, ..Default::default() };
-        self.guarded(None, vec![range.into()])
+        self.guarded([range.into()])
     }
 
     /// Number of changed keys.
@@ -95,13 +83,22 @@ impl Change {
         self.events.len()
     }
 
+    /// About the size of its transaction.
+    pub(super) fn bytes(&self) -> usize {
+        self.events.iter().map(Event::encoded_len).sum()
+    }
+
     fn puts(&self) -> impl Iterator<Item = &KeyValue> {
         let puts = self.events.iter().filter(|event| event.r#type() == EventType::Put);
         puts.filter_map(|event| event.kv.as_ref())
     }
 
-    fn guarded(&self, before: Option<Compare>, ops: Vec<Op>) -> TxnRequest {
-        let mut txn = before.into_iter().fold(Txn::new(), Txn::when);
+    fn guarded(&self, ops: impl IntoIterator<Item = Op>) -> TxnRequest {
+        let revision = self.revision - 1;
+        let order =
+            RangeRequest { key: FIRST_KEY, revision, count_only: true, ..Default::default() };
+        let ops = nested(std::iter::once(order.into()).chain(ops).collect());
+        let mut txn = Txn::new();
         if let Some(first) = self.events.first()
             && let Some(KeyValue { key, .. }) = &first.kv
         {
@@ -113,6 +110,11 @@ impl Change {
         }
         ops.into_iter().fold(txn, Txn::then).into()
     }
+}
+
+/// A transaction that goes through the log like a change, and changes nothing.
+pub(super) fn no_change() -> TxnRequest {
+    Txn::new().when(Compare::version(FIRST_KEY).is_less_than(0)).then(Op::delete(FIRST_KEY)).into()
 }
 
 /// Packs operations into nested transactions, as deep as needed for the limit.
@@ -172,36 +174,33 @@ mod tests {
         let changes = Change::split(events);
         let revisions: Vec<_> = changes.iter().map(|one| (one.revision, one.len())).collect();
         assert_eq!(revisions, [(5, 2), (6, 1)]);
-        let ops = changes[0].transaction(None).success;
-        assert!(matches!(ops[0].request, Some(Request::RequestPut(_))), "the order counts");
-        assert!(matches!(ops[1].request, Some(Request::RequestDeleteRange(_))));
+        let ops = changes[0].transaction().success;
+        assert!(matches!(ops[1].request, Some(Request::RequestPut(_))), "the order counts");
+        assert!(matches!(ops[2].request, Some(Request::RequestDeleteRange(_))));
     }
 
     #[test]
-    fn a_change_is_recognised_by_its_last_event() {
-        let written = change([delete("a", 7), put("b", 7)]);
-        let expected = Compare::mod_revision("b").equals(7);
-        assert_eq!(written.trace([].into_iter()), Some(expected));
-        let deleted = change([delete("b", 8)]);
-        assert_eq!(deleted.trace([].into_iter()), Some(Compare::absent("b")));
-        assert_eq!(deleted.trace([&written].into_iter()), None, "b was absent before, too");
-        let other = change([put("c", 7)]);
-        assert_eq!(deleted.trace([&other].into_iter()), Some(Compare::absent("b")));
+    fn a_change_needs_the_revision_before_it() {
+        let deleted = change([delete("a", 7)]);
+        for txn in [deleted.transaction(), deleted.deletion(("a".into(), "b".into()))] {
+            let first = &txn.success[0].request;
+            assert!(matches!(first, Some(Request::RequestRange(range)) if range.revision == 6));
+        }
     }
 
     #[test]
     fn a_change_does_not_happen_twice() {
-        let conditions = |change: Change| change.transaction(None).compare.len();
+        let conditions = |change: Change| change.transaction().compare.len();
         assert_eq!(conditions(change([put("a", 7)])), 1);
         assert_eq!(conditions(change([delete("a", 7)])), 2);
     }
 
     #[test]
     fn large_revisions_are_nested() {
-        for count in [1, 128, 129, 4_096, 4_097, 70_000] {
+        for count in [1, 127, 128, 4_095, 4_096, 70_000] {
             let events: Vec<_> = (0..count).map(|at| put(&format!("{at:06}"), 7)).collect();
-            let (found, longest) = shape(&change(events).transaction(None).success);
-            assert_eq!(found, count);
+            let (found, longest) = shape(&change(events).transaction().success);
+            assert_eq!(found, count + 1);
             assert!(longest <= OPS_MAX, "{count} keys need {longest} operations on one way");
         }
     }

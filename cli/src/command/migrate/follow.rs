@@ -1,31 +1,40 @@
-//! `migrate follow`: copies changes until the old cluster is stopped, and hands over when a switch begins.
+//! `migrate follow`: copies changes until a switch begins, hands over, and renews leases until the old cluster is stopped.
 
+use std::convert::Infallible;
 use std::io::{IsTerminal as _, stderr};
 use std::time::Duration;
 
-use kvd_client::proto::etcdserverpb::AlarmType;
-use kvd_client::proto::etcdserverpb::alarm_request::AlarmAction;
-use kvd_client::{Error, EtcdError};
-use tokio::time::{Instant, sleep};
+use kvd_client::Error;
+use tokio::time::sleep;
 
-use super::copier::{ANEW, Copier, ahead};
-use super::leases::{Leases, Round};
+use super::copier::Copier;
+use super::leases::Leases;
 use super::side::Side;
-use super::state::{Doors, Next, next};
+use super::state::{CLOSED, Doors, MOVED, Mark};
+use super::v2::V2;
+use super::{checks, hold};
 use crate::command::Outcome;
+use crate::command::patience::PATIENCE;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::progress::{Progress, note};
 
-/// Time between two reports: on a terminal, and elsewhere.
-const TELL: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
+/// Interval between two checks of the old cluster.
+const POLL: Duration = Duration::from_secs(1);
+/// Checks between two reports, unless they go to a terminal or the new cluster has just caught up.
+const TELL: u32 = 10;
 /// Time between two checks whether the old cluster has compacted history.
 const COMPACT: Duration = Duration::from_secs(10);
-/// Number of vain attempts to reach the old cluster, one a second, after which it counts as stopped.
+/// Number of failed checks in a row after which the old cluster counts as stopped.
 const SILENT: u32 = 5;
-/// Maximum number of attempts to compare hashes while the old cluster compacts.
-const COMPARISONS_MAX: usize = 5;
 
-pub(super) async fn run(old: &Side, new: &Side) -> Result<Outcome, Failure> {
+/// How the time after a switch ends.
+enum End {
+    Stopped,
+    Undone,
+}
+
+pub(super) async fn run(global: &Global, old: &Side, new: &Side) -> Result<Outcome, Failure> {
     let stopped = async {
         // Without a handler for this signal, it ends the process, which does no harm either.
         if tokio::signal::ctrl_c().await.is_err() {
@@ -33,178 +42,202 @@ pub(super) async fn run(old: &Side, new: &Side) -> Result<Outcome, Failure> {
         }
     };
     tokio::select! {
-        result = Box::pin(follow(old, new)) => result,
+        result = Box::pin(follow(global, old, new)) => result,
         () = stopped => Ok(Outcome::printed("")),
     }
 }
 
-async fn follow(old: &Side, new: &Side) -> Result<Outcome, Failure> {
+async fn follow(global: &Global, old: &Side, new: &Side) -> Result<Outcome, Failure> {
+    // Only this request has a time limit, so that a wrong address is an error, and an outage is none.
+    old.reach().await?;
+    let (old, new) = (&old.without_timeout(), &new.without_timeout());
+    let mut has_moved = old.doors().await?.0 == Doors::Moved;
     note("waiting for the new cluster");
-    let reached = new.started().await?;
-    let leases = Leases::new(old, new, reached).await?;
-    let (doors, revision) = old.doors().await?;
-    match next(doors, revision, reached) {
-        Next::Refuse => return Err(ahead(reached)),
-        Next::Nothing => {}
-        Next::CopyAfter(revision) => {
-            // Leases are renewed meanwhile, because the comparison takes seconds if there are millions of keys.
-            let compared = compare(old, new, revision);
-            Box::pin(within(leases.keep(Round::Following), compared)).await?;
-            note(&format!("copying the revisions after {revision}"));
-            let mut copier = Copier::new(old, new, &leases).await?;
-            Box::pin(copy(old, new, &leases, &mut copier)).await?;
+    new.started().await?;
+    loop {
+        let leases = Leases::new(old, new);
+        if has_moved {
+            leases.load().await?;
+        } else {
+            let copied = Box::pin(begin(global, old, new, &leases)).await?;
+            has_moved =
+                match Box::pin(within(leases.protect(), copy(old, new, &leases, copied))).await {
+                    Ok(has_moved) => has_moved,
+                    Err(failure) => return Err(abort(old, failure).await),
+                };
         }
+        if has_moved && let End::Stopped = Box::pin(accompany(old, new, &leases)).await? {
+            return Ok(Outcome::printed("The old cluster is stopped.\n"));
+        }
+        note("the switch was undone; copying goes on");
+        has_moved = false;
     }
-    note(
-        "the new cluster has taken over; leases of clients that still use the old one are renewed until it is stopped",
-    );
-    tokio::select! {
-        result = leases.keep(Round::After) => result?,
-        () = end(old) => {}
-    }
-    Ok(Outcome::printed("The old cluster is stopped.\n"))
 }
 
-/// Waits until the old cluster is stopped, not only restarting or hard to reach.
-async fn end(old: &Side) {
+/// Protects the new cluster's leases, checks that it is a copy of the old one, and returns its revision.
+async fn begin(
+    global: &Global,
+    old: &Side,
+    new: &Side,
+    leases: &Leases<'_>,
+) -> Result<i64, Failure> {
+    let is_first = hold::take(new).await?;
+    let checked = within(leases.protect(), async {
+        leases.load().await?;
+        checks::distinct(old, new).await?;
+        if let v2 @ V2::Keys(_) = V2::of(global, old).await {
+            v2.line().iter().for_each(|line| note(line));
+        }
+        // `switch` compares again, so a comparison that is not possible yet is no obstacle.
+        Ok(checks::history(old, new).await?.0)
+    });
+    let checked = Box::pin(checked).await;
+    if checked.is_err() && is_first {
+        // It may be another cluster, whose leases must expire.
+        hold::release(new).await?;
+    }
+    checked
+}
+
+/// Copies until a switch has closed the old cluster, and hands over. Returns false if the switch was undone meanwhile.
+async fn copy(old: &Side, new: &Side, leases: &Leases<'_>, copied: i64) -> Result<bool, Failure> {
+    note(&format!("copying the revisions after {copied}"));
+    let copier = Copier::new(old, new, leases, copied);
+    let background = async {
+        tokio::select! {
+            result = copier.run() => result,
+            result = leases.follow_grants() => result,
+            result = leases.follow_renewals() => result,
+        }
+    };
+    let closed = async {
+        loop {
+            tokio::select! {
+                result = repeat_compactions(old, new, &copier) => match result? {},
+                result = tell(old, &copier) => match result? {},
+                result = old.stopped() => result?,
+            }
+            note("a switch has begun");
+            match close(old, new, &copier).await? {
+                Some(last) => return Ok(last),
+                None => note("the switch was undone; copying goes on"),
+            }
+        }
+    };
+    let last = Box::pin(within(background, closed)).await?;
+    leases.settle_grants().await?;
+    note(&format!("revision {last} is the last one"));
+    match old.doors().await? {
+        // The switch may have been undone and begun again while this process stood still.
+        (Doors::Closed | Doors::Moved, revision) if revision == last => {
+            Ok(advance(old, MOVED).await? == Some(last))
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Copies the rest while the old cluster refuses writes, and closes it. Returns its last revision, unless the switch was
+/// undone. The history needs no comparison here: it was compared at the start, and the copier compares each revision.
+async fn close(old: &Side, new: &Side, copier: &Copier<'_>) -> Result<Option<i64>, Failure> {
+    // The answer is linearizable, so it has the revision of every write before the alarm.
+    let (doors, revision) = old.doors().await?;
+    if doors == Doors::Open {
+        return Ok(None);
+    }
+    copier.reached(revision).await;
+    tokio::try_join!(checks::rights_again(old, new), repeat_compaction(old, new, copier, 0))?;
+    // Deletes and ending leases passed until now.
+    let Some(last) = advance(old, CLOSED).await? else { return Ok(None) };
+    copier.reached(last).await;
+    Ok(Some(last))
+}
+
+/// Raises the next alarm, and returns the revision after it; `None` if the operator gave up meanwhile.
+async fn advance(old: &Side, mark: Mark) -> Result<Option<i64>, Failure> {
+    old.raise(mark).await?;
+    let (doors, revision) = old.doors().await?;
+    if doors < Doors::Closed {
+        old.open().await?;
+        return Ok(None);
+    }
+    Ok(Some(revision))
+}
+
+/// Takes back a switch that cannot succeed, because clients must not wait for an operator.
+async fn abort(old: &Side, failure: Failure) -> Failure {
+    let opened = async {
+        match old.doors().await?.0 {
+            Doors::NoWrites | Doors::Closed => old.open().await,
+            Doors::Open | Doors::Moved => Ok(()),
+        }
+    };
+    if let Ok(Ok(())) = tokio::time::timeout(PATIENCE, opened).await {
+        return failure;
+    }
+    let text =
+        format!("{}; if the old cluster refuses writes, run `kvctl migrate undo`", failure.text);
+    Failure { text, ..failure }
+}
+
+/// Lets the new cluster end leases, and renews those of clients that still use the old one.
+async fn accompany(old: &Side, new: &Side, leases: &Leases<'_>) -> Result<End, Failure> {
+    note(
+        "the new cluster has taken over; renewals of leases are copied until the old one is stopped",
+    );
+    let renewals = async {
+        if hold::age(new).await?.is_some() {
+            within(leases.protect(), leases.settle_times()).await?;
+            hold::release(new).await?;
+        }
+        // The operator may lock clients out of the old cluster, and this command with them.
+        let Err(failure) = leases.follow_renewals().await;
+        note(&format!("renewals of leases are no longer copied: {}", failure.text));
+        std::future::pending().await
+    };
+    let end = Box::pin(within(renewals, end(old))).await?;
+    if let End::Stopped = end {
+        hold::release(new).await?;
+    }
+    Ok(end)
+}
+
+/// Waits until the old cluster is open again, or stopped and not only restarting.
+async fn end(old: &Side) -> Result<End, Failure> {
     let mut silent = 0;
     while silent < SILENT {
-        sleep(TELL[0]).await;
-        silent = if old.endpoint().await.is_ok() { 0 } else { silent + 1 };
-    }
-}
-
-/// Copies until the new cluster has taken over.
-async fn copy(
-    old: &Side,
-    new: &Side,
-    leases: &Leases<'_>,
-    copier: &mut Copier<'_>,
-) -> Result<(), Failure> {
-    let progress = Progress::new("copying");
-    loop {
-        tokio::select! {
-            result = copier.run(i64::MAX) => result?,
-            result = leases.keep(Round::Following) => result?,
-            result = repeat_compactions(old, new, leases) => result?,
-            result = tell(old, leases, &progress) => result?,
-            result = old.stopped() => result?,
-        }
-        note("a switch has begun");
-        match Box::pin(hand_over(old, new, leases, copier)).await {
-            Ok(true) => return Ok(()),
-            Ok(false) => note("the switch was undone; copying goes on"),
-            // Clients must not wait for an operator.
-            Err(failure) => match old.open().await {
-                Ok(()) => return Err(failure),
-                Err(_unreachable) => {
-                    let text = format!(
-                        "{}; the old cluster still refuses writes: run `kvctl migrate undo`",
-                        failure.text
-                    );
-                    return Err(Failure { text, ..failure });
-                }
-            },
+        sleep(POLL).await;
+        let statuses = old.statuses().await;
+        let is_up = |status: &Result<_, _>| {
+            !matches!(status, Err(Error::Unavailable { .. } | Error::Unknown { .. }))
+        };
+        silent = if statuses.iter().any(|(_, status)| is_up(status)) { 0 } else { silent + 1 };
+        let is_calm = statuses.iter().flat_map(|(_, status)| status).any(|it| it.errors.is_empty());
+        if is_calm && let Ok(Ok((Doors::Open, _))) = tokio::time::timeout(POLL, old.doors()).await {
+            return Ok(End::Undone);
         }
     }
+    Ok(End::Stopped)
 }
 
-/// Copies the rest while the old cluster refuses writes, and closes it. Returns whether it was closed. The history
-/// needs no comparison here: it was compared at the start, and the copier compares each revision since.
-async fn hand_over(
-    old: &Side,
-    new: &Side,
-    leases: &Leases<'_>,
-    copier: &mut Copier<'_>,
-) -> Result<bool, Failure> {
-    let begun = Instant::now();
-    // The answer is linearizable, so it has the revision of every write before the alarm.
-    let (doors, last) = old.doors().await?;
-    if doors == Doors::Open {
-        return Ok(false);
-    }
-    Box::pin(within(leases.keep(Round::Following), copier.run(last))).await?;
-    tokio::try_join!(
-        leases.round(Round::Last),
-        compare_rights(old, new),
-        repeat_compaction(old, new, leases, 0)
-    )?;
-    // Deletes and ending leases passed until now.
-    let end = old.alarm(AlarmType::Corrupt, AlarmAction::Activate).await?;
-    if old.doors().await?.0 == Doors::Open {
-        // The operator gave up meanwhile, which took back only the first alarm.
-        old.open().await?;
-        return Ok(false);
-    }
-    copier.run(end).await?;
-    note(&format!("revision {end} is the last one; it was copied within {:.1?}", begun.elapsed()));
-    Ok(true)
-}
-
-/// Runs `work` while `background` runs, which never ends without an error.
+/// Runs `work` while `background` runs.
 async fn within<T>(
-    background: impl Future<Output = Result<(), Failure>>,
+    background: impl Future<Output = Result<Infallible, Failure>>,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     tokio::select! {
         result = work => result,
-        result = background => {
-            result?;
-            std::future::pending().await
-        }
+        result = background => match result? {},
     }
 }
 
-/// Compares the history up to this revision, after the new cluster has compacted as much as the old one.
-pub(super) async fn compare(old: &Side, new: &Side, revision: i64) -> Result<(), Failure> {
-    let _progress = Progress::new("comparing the history of both clusters");
-    for _ in 0..COMPARISONS_MAX {
-        let (ours, theirs) = tokio::join!(old.hash(revision), new.hash(revision));
-        let ours = match ours {
-            Err(Error::Etcd(EtcdError::Compacted)) => {
-                return Err(Failure::error(format!(
-                    "the old cluster has compacted revision {revision}, the last one that was copied: {ANEW}"
-                )));
-            }
-            ours => ours.map_err(|error| old.failure(error))?,
-        };
-        let theirs = theirs.map_err(|error| new.failure(error))?;
-        let (mark, copied) = (ours.compact_revision, theirs.compact_revision);
-        if copied > mark {
-            return Err(Failure::error(format!(
-                "the new cluster has compacted history up to revision {copied}, the old one up to {mark}: turn off \
-                 automatic compaction in the new cluster until the switch, and compact the old one up to {copied}"
-            )));
-        }
-        if copied == mark {
-            return match ours.hash == theirs.hash {
-                true => Ok(()),
-                false => Err(Failure::error(format!(
-                    "the clusters differ at revision {revision}: another client writes to the new one, a lease ended \
-                     there, or it was not restored with --bump-revision=0; {ANEW}"
-                ))),
-            };
-        }
-        new.compact(mark).await?;
-    }
-    Err(Failure::error("the old cluster compacts history too often to compare it"))
-}
-
-/// Passwords cannot be read, so changes of users are not copied.
-pub(super) async fn compare_rights(old: &Side, new: &Side) -> Result<(), Failure> {
-    let (ours, theirs) = tokio::try_join!(old.rights(), new.rights())?;
-    match ours.difference(&theirs) {
-        None => Ok(()),
-        Some(difference) => Err(Failure::error(format!(
-            "users or roles changed since the snapshot: {difference}; make the same changes in the new cluster"
-        ))),
-    }
-}
-
-async fn repeat_compactions(old: &Side, new: &Side, leases: &Leases<'_>) -> Result<(), Failure> {
+async fn repeat_compactions(
+    old: &Side,
+    new: &Side,
+    copier: &Copier<'_>,
+) -> Result<Infallible, Failure> {
     let mut known = 0;
     loop {
-        known = repeat_compaction(old, new, leases, known).await?;
+        known = repeat_compaction(old, new, copier, known).await?;
         sleep(COMPACT).await;
     }
 }
@@ -213,11 +246,11 @@ async fn repeat_compactions(old: &Side, new: &Side, leases: &Leases<'_>) -> Resu
 async fn repeat_compaction(
     old: &Side,
     new: &Side,
-    leases: &Leases<'_>,
+    copier: &Copier<'_>,
     known: i64,
 ) -> Result<i64, Failure> {
     match old.compacted(known).await? {
-        Some(mark) if mark <= leases.copied() => {
+        Some(mark) if mark <= copier.copied() => {
             new.compact(mark).await?;
             Ok(mark)
         }
@@ -226,17 +259,21 @@ async fn repeat_compaction(
 }
 
 /// Reports how far behind the new cluster is.
-async fn tell(old: &Side, leases: &Leases<'_>, progress: &Progress) -> Result<(), Failure> {
-    let is_terminal = stderr().is_terminal();
+async fn tell(old: &Side, copier: &Copier<'_>) -> Result<Infallible, Failure> {
+    let (progress, is_terminal) = (Progress::new("copying"), stderr().is_terminal());
+    let (mut polls, mut was_behind) = (0, false);
     loop {
-        let copied = leases.copied();
-        let behind = (old.revision().await? - copied).max(0);
+        let revision = old.revision().await?;
+        let copied = copier.copied();
+        let behind = (revision - copied).max(0);
         let line = format!("revision {copied} is copied; {behind} behind");
         if is_terminal {
             progress.says(&line);
-        } else {
+        } else if polls == 0 || (was_behind && behind == 0) {
             note(&line);
+            was_behind = behind > 0;
         }
-        sleep(TELL[usize::from(!is_terminal)]).await;
+        polls = (polls + 1) % TELL;
+        sleep(POLL).await;
     }
 }

@@ -1,26 +1,26 @@
 //! Gives the new cluster the old one's leases, and keeps them alive there until the old cluster has ended them.
 //!
-//! A lease that ends too early in the new cluster would delete keys in a revision that the old one does not have. So a
-//! lease is renewed in the new cluster whenever a client has renewed it in the old one, and whenever little time is
-//! left, until the old cluster has ended it and the new one has copied that.
+//! A lease that ends too early in the new cluster would delete keys in a revision that the old one does not have. kvd
+//! prevents that while it has the [hold](super::hold). For other servers, a lease is renewed whenever little time is left,
+//! by a loop that never waits for the old cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use kvd_client::{Error, EtcdError};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::side::{Side, revision_of};
+use super::hold;
+use super::side::{Side, TOGETHER, revision_of};
 use crate::failure::Failure;
 
-/// Pause between two rounds. It grows with the time that a round takes, so that a cluster with very many leases has
-/// other work, too.
+/// Minimum interval between two passes over all leases of the old cluster.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Requests about leases that are sent together.
-const TOGETHER: usize = 64;
+/// Interval between two checks for leases with little time left. The shortest lease has 2 s by default.
+const POLL: Duration = Duration::from_millis(200);
 /// A lease with less time than this is renewed, or with less than two thirds of its time if that is shorter.
 const SPARE: Duration = Duration::from_secs(20);
 /// Servers round the remaining time down to seconds.
@@ -36,36 +36,24 @@ pub(super) struct Leases<'a> {
     new: &'a Side,
     /// The leases that the new cluster has.
     known: Mutex<BTreeMap<i64, Lease>>,
-    /// The last revision that the new cluster has.
-    copied: AtomicI64,
+    /// Leases that the old cluster has ended, each after a revision at which that was so.
+    ended: Mutex<VecDeque<(i64, i64)>>,
 }
 
-/// A lease in the new cluster.
+/// A lease in one of the clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Lease {
     granted: Duration,
     /// When it ends if it is not renewed again.
     end: Instant,
-    /// The old cluster has ended it, at the latest at this revision.
-    ended_at: Option<i64>,
-}
-
-/// How exactly a round copies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Round {
-    /// Both clusters change.
-    Following,
-    /// The old cluster grants no leases, and everything is copied. Leaves no lease with less time than in the old
-    /// cluster, and none that the old cluster does not have.
-    Last,
-    /// Clients may use the new cluster. Only renews the leases of clients that still use the old one.
-    After,
+    /// Whether it waits in [`Leases::ended`].
+    is_ended: bool,
 }
 
 impl Lease {
     fn new(granted_seconds: i64, left_seconds: i64, now: Instant) -> Self {
         let time = |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)).min(TIME_MAX);
-        Self { granted: time(granted_seconds), end: now + time(left_seconds), ended_at: None }
+        Self { granted: time(granted_seconds), end: now + time(left_seconds), is_ended: false }
     }
 
     /// Whether the lease must be renewed, whatever the old cluster says.
@@ -74,207 +62,235 @@ impl Lease {
     }
 
     /// Whether a client has renewed the lease in the old cluster since it was renewed in the new one.
-    fn is_behind(&self, old: &Self, round: Round) -> bool {
-        let rounded = if round == Round::Last { ROUNDED } else { Duration::ZERO };
-        old.end + rounded > self.end
+    fn is_behind(&self, old: &Self, margin: Duration) -> bool {
+        old.end + margin > self.end
     }
 }
 
 impl<'a> Leases<'a> {
+    /// Knows no lease before [`Self::load`].
+    pub(super) fn new(old: &'a Side, new: &'a Side) -> Self {
+        Self { old, new, known: Mutex::default(), ended: Mutex::default() }
+    }
+
     /// Reads the leases that the new cluster has.
-    pub(super) async fn new(old: &'a Side, new: &'a Side, copied: i64) -> Result<Self, Failure> {
-        let known = Mutex::new(all(new).await?);
-        let leases = Self { old, new, known, copied: AtomicI64::new(copied) };
-        leases.renew_short().await?;
-        Ok(leases)
-    }
-
-    /// The last revision that the new cluster has.
-    pub(super) fn copied(&self) -> i64 {
-        self.copied.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_copied(&self, revision: i64) {
-        self.copied.store(revision, Ordering::Relaxed);
-    }
-
-    /// Whether the new cluster has all of these leases.
-    pub(super) fn has(&self, leases: &BTreeSet<i64>) -> bool {
-        let known = self.known();
-        leases.iter().all(|id| known.contains_key(id))
-    }
-
-    /// Grants those of these leases that the new cluster does not have.
-    pub(super) async fn ensure(&self, mut leases: BTreeSet<i64>) -> Result<(), Failure> {
-        leases.retain(|id| !self.known().contains_key(id));
-        let leases: Vec<i64> = leases.into_iter().collect();
-        for ids in leases.chunks(TOGETHER) {
-            let found = ask(self.old, ids).await?;
-            let granted = |id| found.get(id).map_or(ENDED_SECONDS, |lease| seconds(lease.granted));
-            self.grant(ids.iter().map(|id| (*id, granted(id))).collect()).await?;
+    pub(super) async fn load(&self) -> Result<(), Failure> {
+        for ids in list(self.new).await?.0.chunks(TOGETHER) {
+            let found = ask(self.new, ids).await?;
+            self.known().extend(found);
         }
         Ok(())
+    }
+
+    /// Keeps the new cluster from ending leases, until the future is dropped.
+    pub(super) async fn protect(&self) -> Result<Infallible, Failure> {
+        let renew_short = async {
+            loop {
+                self.renew(&self.short()).await?;
+                sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            result = hold::keep(self.new) => result,
+            result = renew_short => result,
+        }
+    }
+
+    /// The leases with little time left, the most urgent first.
+    fn short(&self) -> Vec<i64> {
+        let (now, known) = (Instant::now(), self.known());
+        let short = known.iter().filter(|(_, lease)| lease.is_short(now));
+        let short: BTreeSet<_> = short.map(|(id, lease)| (lease.end, *id)).collect();
+        short.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// Repeats the old cluster's grants and notes its ends, until the future is dropped.
+    pub(super) async fn follow_grants(&self) -> Result<Infallible, Failure> {
+        repeat(|| self.copy_grants()).await
+    }
+
+    /// Repeats the old cluster's renewals, until the future is dropped.
+    pub(super) async fn follow_renewals(&self) -> Result<Infallible, Failure> {
+        repeat(|| self.copy_renewals(Duration::ZERO)).await
+    }
+
+    /// Leaves no lease with less time than in the old cluster.
+    pub(super) async fn settle_times(&self) -> Result<(), Failure> {
+        self.copy_renewals(ROUNDED).await
+    }
+
+    /// Leaves the new cluster with the old one's leases. Call it once the old cluster is closed, and all is copied.
+    pub(super) async fn settle_grants(&self) -> Result<(), Failure> {
+        let (ours, theirs) = tokio::try_join!(list(self.old), list(self.new))?;
+        let [ours, theirs] = [ours.0, theirs.0].map(BTreeSet::from_iter);
+        self.known().retain(|id, _| theirs.contains(id));
+        let surplus: Vec<i64> = theirs.difference(&ours).copied().collect();
+        for ids in surplus.chunks(TOGETHER) {
+            let alive = ask(self.old, ids).await?;
+            let ended = ids.iter().filter(|id| !alive.contains_key(id));
+            try_join_all(ended.map(|id| self.revoke(*id))).await?;
+        }
+        self.grant_missing(ours, None).await
+    }
+
+    /// Grants those of these leases that the new cluster does not have, even if the old one has ended them.
+    pub(super) async fn ensure(&self, ids: BTreeSet<i64>) -> Result<(), Failure> {
+        self.grant_missing(ids, Some(ENDED_SECONDS)).await
     }
 
     /// Call it if the new cluster does not have one of these leases.
-    pub(super) fn forget(&self, leases: BTreeSet<i64>) {
-        self.known().retain(|id, _| !leases.contains(id));
+    pub(super) fn forget(&self, ids: &BTreeSet<i64>) {
+        self.known().retain(|id, _| !ids.contains(id));
     }
 
-    /// Copies leases until the future is dropped.
-    pub(super) async fn keep(&self, round: Round) -> Result<(), Failure> {
-        loop {
-            let begun = Instant::now();
-            self.round(round).await?;
-            let pause_end = Instant::now() + PAUSE.max(begun.elapsed() * 4);
-            while Instant::now() < pause_end {
-                sleep(PAUSE).await;
-                if round == Round::Following {
-                    self.renew_short().await?;
-                }
-            }
-        }
+    /// Revokes some of the leases that the old cluster has ended up to this revision, and returns whether more are left.
+    /// No change may be in flight meanwhile, because it could attach a key to one of them.
+    pub(super) async fn revoke_ended(&self, copied: i64) -> Result<bool, Failure> {
+        let due = std::iter::from_fn(|| {
+            let mut ended = lock(&self.ended);
+            ended.front().filter(|(revision, _)| *revision <= copied)?;
+            ended.pop_front()
+        });
+        let revoked = try_join_all(due.take(TOGETHER).map(|(_, id)| self.revoke(id))).await?;
+        Ok(revoked.len() == TOGETHER)
     }
 
-    /// Compares all leases of the old cluster with those of the new one.
-    pub(super) async fn round(&self, round: Round) -> Result<(), Failure> {
+    async fn copy_grants(&self) -> Result<(), Failure> {
         let (ids, revision) = list(self.old).await?;
-        let mut checked = Instant::now();
-        for ids in ids.chunks(TOGETHER) {
-            let found = ask(self.old, ids).await?;
-            let (mut renewed, mut granted) = (Vec::new(), Vec::new());
-            for (id, old) in found {
-                match self.known().get(&id) {
-                    Some(lease) if lease.is_behind(&old, round) => renewed.push(id),
-                    Some(_) => {}
-                    None => granted.push((id, seconds(old.granted))),
-                }
-            }
-            self.renew(renewed).await?;
-            if round != Round::After {
-                self.grant(granted).await?;
-            }
-            if round == Round::Following && checked.elapsed() >= PAUSE {
-                self.renew_short().await?;
-                checked = Instant::now();
-            }
-        }
-        self.note_ended(ids.into_iter().collect(), revision).await?;
-        if round == Round::Last {
-            self.revoke_ended().await?;
-        }
-        Ok(())
-    }
-
-    /// Forgets a lease once the old cluster has ended it and the deletion of its keys was copied. It then ends in the
-    /// new cluster without a change.
-    async fn note_ended(&self, mut alive: BTreeSet<i64>, revision: i64) -> Result<(), Failure> {
-        let missing: Vec<i64> =
-            self.known().keys().copied().filter(|id| !alive.contains(id)).collect();
+        let ids = BTreeSet::from_iter(ids);
+        let missing: Vec<i64> = {
+            let known = self.known();
+            let missing = known.iter().filter(|(id, lease)| !lease.is_ended && !ids.contains(id));
+            missing.map(|(id, _)| *id).collect()
+        };
+        self.grant_missing(ids, None).await?;
         // The member that listed the leases may be behind; the leader decides.
         for ids in missing.chunks(TOGETHER) {
-            alive.extend(ask(self.old, ids).await?.into_keys());
-        }
-        let copied = self.copied();
-        self.known().retain(|id, lease| {
-            if alive.contains(id) {
-                lease.ended_at = None;
-                return true;
-            }
-            *lease.ended_at.get_or_insert(revision) > copied
-        });
-        Ok(())
-    }
-
-    /// Ends the leases that the old cluster does not have. If one still has keys, the old cluster has just ended it,
-    /// and their deletion will be copied.
-    async fn revoke_ended(&self) -> Result<(), Failure> {
-        for ids in list(self.new).await?.0.chunks(TOGETHER) {
             let alive = ask(self.old, ids).await?;
-            for id in ids.iter().copied().filter(|id| !alive.contains_key(id)) {
-                let revoked = self.new.ask(|client| async move {
-                    match client.lease_time_to_live(id, true).await? {
-                        lease if lease.keys.is_empty() => client.lease_revoke(id).await.map(drop),
-                        _ => Ok(()),
-                    }
-                });
-                match revoked.await {
-                    Ok(()) | Err(Error::Etcd(EtcdError::LeaseNotFound)) => {}
-                    Err(error) => return Err(self.new.failure(error)),
-                }
+            for id in ids.iter().filter(|id| !alive.contains_key(id)) {
+                self.known().entry(*id).and_modify(|lease| lease.is_ended = true);
+                lock(&self.ended).push_back((revision, *id));
             }
         }
         Ok(())
     }
 
-    async fn renew_short(&self) -> Result<(), Failure> {
-        let now = Instant::now();
-        let short: Vec<i64> = {
-            let known = self.known();
-            known.iter().filter(|(_, lease)| lease.is_short(now)).map(|(id, _)| *id).collect()
-        };
-        self.renew(short).await
-    }
-
-    async fn renew(&self, ids: Vec<i64>) -> Result<(), Failure> {
+    async fn copy_renewals(&self, margin: Duration) -> Result<(), Failure> {
+        let ids: Vec<i64> = self.known().keys().copied().collect();
         for ids in ids.chunks(TOGETHER) {
-            let asked = Instant::now();
-            let mut answers = JoinSet::new();
-            for id in ids.iter().copied() {
-                let client = self.new.client.clone();
-                answers.spawn(async move { (id, client.lease_keep_alive_once(id).await) });
-            }
-            for (id, answer) in answers.join_all().await {
-                match answer {
-                    Ok(answer) => {
-                        self.known().insert(id, Lease::new(answer.ttl, answer.ttl, asked));
-                    }
-                    Err(Error::Etcd(EtcdError::LeaseNotFound)) => {
-                        self.known().remove(&id);
-                    }
-                    Err(error) => return Err(self.new.failure(error)),
-                }
-            }
+            let mut found = ask(self.old, ids).await?;
+            // A closed cluster keeps expired leases.
+            let now = Instant::now();
+            found.retain(|id, old| {
+                old.end + margin > now
+                    && self.known().get(id).is_some_and(|lease| lease.is_behind(old, margin))
+            });
+            self.renew(&Vec::from_iter(found.into_keys())).await?;
         }
         Ok(())
     }
 
-    /// Grants leases with these numbers of seconds.
-    async fn grant(&self, leases: Vec<(i64, i64)>) -> Result<(), Failure> {
-        let asked = Instant::now();
-        let mut answers = JoinSet::new();
-        for (id, seconds) in leases {
-            let new = self.new.clone();
-            answers.spawn(async move {
-                (id, new.ask(|client| async move { client.lease_grant(seconds, id).await }).await)
+    /// A lease that the old cluster does not have gets `ended_seconds`, or is left out.
+    async fn grant_missing(
+        &self,
+        mut ids: BTreeSet<i64>,
+        ended_seconds: Option<i64>,
+    ) -> Result<(), Failure> {
+        ids.retain(|id| !self.known().contains_key(id));
+        for ids in Vec::from_iter(ids).chunks(TOGETHER) {
+            let found = ask(self.old, ids).await?;
+            let grants = ids.iter().filter_map(|id| {
+                let ttl = found.get(id).map(|lease| seconds(lease.granted)).or(ended_seconds)?;
+                Some(self.grant(*id, ttl))
             });
+            try_join_all(grants).await?;
         }
-        let mut existing = Vec::new();
-        for (id, answer) in answers.join_all().await {
-            match answer {
-                Ok(granted) => {
-                    self.known().insert(id, Lease::new(granted.ttl, granted.ttl, asked));
+        Ok(())
+    }
+
+    async fn grant(&self, id: i64, ttl: i64) -> Result<(), Failure> {
+        let asked = Instant::now();
+        let lease =
+            match self.new.ask(|client| async move { client.lease_grant(ttl, id).await }).await {
+                Ok(granted) => Lease::new(granted.ttl, granted.ttl, asked),
+                // This is a repetition. The time left is unknown, so the lease is renewed soon.
+                Err(Error::Etcd(EtcdError::LeaseExist)) => Lease::new(ttl, 0, asked),
+                Err(error) => return Err(self.new.failure(error)),
+            };
+        self.known().insert(id, lease);
+        Ok(())
+    }
+
+    async fn renew(&self, ids: &[i64]) -> Result<(), Failure> {
+        let renew = async |id: i64| {
+            let asked = Instant::now();
+            match self.new.ask(|client| async move { client.lease_keep_alive_once(id).await }).await
+            {
+                Ok(answer) => {
+                    let end = Lease::new(answer.ttl, answer.ttl, asked).end;
+                    self.known().entry(id).and_modify(|lease| lease.end = end);
                 }
-                // The new cluster still has a lease that ended in the old one, whose id was used again. Or this is a
-                // repetition.
-                Err(Error::Etcd(EtcdError::LeaseExist)) => existing.push(id),
+                Err(Error::Etcd(EtcdError::LeaseNotFound)) => drop(self.known().remove(&id)),
                 Err(error) => return Err(self.new.failure(error)),
             }
+            Ok(())
+        };
+        for ids in ids.chunks(TOGETHER) {
+            try_join_all(ids.iter().copied().map(&renew)).await?;
         }
-        self.renew(existing).await
+        Ok(())
+    }
+
+    /// Revokes a lease unless it has keys. Then their deletion is not copied yet, or the lease's id was used again.
+    async fn revoke(&self, id: i64) -> Result<(), Failure> {
+        let revoked = self.new.ask(|client| async move {
+            let is_unused = client.lease_time_to_live(id, true).await?.keys.is_empty();
+            if is_unused {
+                client.lease_revoke(id).await?;
+            }
+            Ok(is_unused)
+        });
+        match revoked.await {
+            Ok(true) | Err(Error::Etcd(EtcdError::LeaseNotFound)) => drop(self.known().remove(&id)),
+            Ok(false) => drop(self.known().entry(id).and_modify(|lease| lease.is_ended = false)),
+            Err(error) => return Err(self.new.failure(error)),
+        }
+        Ok(())
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<i64, Lease>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 }
 
-/// The ids of a cluster's leases, and its revision.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Repeats a pass over all leases. The pause grows with its duration, so that a cluster with very many leases has time
+/// for other work.
+async fn repeat<F: Future<Output = Result<(), Failure>>>(
+    pass: impl Fn() -> F,
+) -> Result<Infallible, Failure> {
+    loop {
+        let begun = Instant::now();
+        pass().await?;
+        sleep((begun.elapsed() * 4).clamp(PAUSE, SPARE)).await;
+    }
+}
+
+/// The ids of a cluster's leases without the hold, and its revision.
 async fn list(side: &Side) -> Result<(Vec<i64>, i64), Failure> {
-    let answer = side.ask(|client| async move { client.lease_leases().await }).await;
-    let answer = answer.map_err(|error| side.failure(error))?;
-    let ids = answer.leases.iter().map(|lease| lease.id).collect();
+    let answer = side.call(|client| async move { client.lease_leases().await }).await?;
+    let ids = answer.leases.iter().map(|lease| lease.id).filter(|id| *id != hold::ID).collect();
     Ok((ids, revision_of(answer.header.as_ref())))
+}
+
+/// Number of leases that only one of the clusters has.
+pub(super) async fn differing(old: &Side, new: &Side) -> Result<usize, Failure> {
+    let (ours, theirs) = tokio::try_join!(list(old), list(new))?;
+    let [ours, theirs] = [ours.0, theirs.0].map(BTreeSet::from_iter);
+    Ok(ours.symmetric_difference(&theirs).count())
 }
 
 /// The time to live of the shortest lease, in seconds; `None` if there are no leases.
@@ -301,19 +317,12 @@ async fn all(side: &Side) -> Result<BTreeMap<i64, Lease>, Failure> {
 /// The time of these leases, without those that have ended.
 async fn ask(side: &Side, ids: &[i64]) -> Result<BTreeMap<i64, Lease>, Failure> {
     let now = Instant::now();
-    let mut answers = JoinSet::new();
-    for id in ids.iter().copied() {
-        let client = side.client.clone();
-        answers.spawn(async move { client.lease_time_to_live(id, false).await });
-    }
-    let mut found = BTreeMap::new();
-    for answer in answers.join_all().await {
-        let answer = answer.map_err(|error| side.failure(error))?;
-        if answer.ttl >= 0 {
-            found.insert(answer.id, Lease::new(answer.granted_ttl, answer.ttl, now));
-        }
-    }
-    Ok(found)
+    let answers = ids.iter().copied().map(|id| {
+        side.call(move |client| async move { client.lease_time_to_live(id, false).await })
+    });
+    // An expired lease has a negative time too, and keeps its keys until it is revoked.
+    let found = try_join_all(answers).await?.into_iter().filter(|lease| lease.granted_ttl > 0);
+    Ok(found.map(|lease| (lease.id, Lease::new(lease.granted_ttl, lease.ttl, now))).collect())
 }
 
 fn seconds(time: Duration) -> i64 {
@@ -330,9 +339,9 @@ mod tests {
         let lease = |left| Lease::new(60, left, now);
         assert!(!lease(21).is_short(now) && lease(19).is_short(now));
         assert!(Lease::new(6, 3, now).is_short(now) && !Lease::new(6, 5, now).is_short(now));
-        assert!(lease(40).is_behind(&lease(59), Round::Following));
-        assert!(!lease(40).is_behind(&lease(40), Round::Following));
-        assert!(lease(40).is_behind(&lease(40), Round::Last), "40 s may be almost 41 s");
-        assert!(!lease(40).is_behind(&lease(30), Round::Last));
+        assert!(lease(40).is_behind(&lease(59), Duration::ZERO));
+        assert!(!lease(40).is_behind(&lease(40), Duration::ZERO));
+        assert!(lease(40).is_behind(&lease(40), ROUNDED), "40 s may be almost 41 s");
+        assert!(!lease(40).is_behind(&lease(30), ROUNDED));
     }
 }

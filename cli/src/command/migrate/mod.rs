@@ -4,7 +4,8 @@
 //!   save      saves a snapshot, which `snapshot restore` makes a new cluster with the same revisions
 //!   follow    repeats every later revision                                 old: open
 //!   switch    stops writes; `follow` copies the rest and compares          old: NOSPACE
-//!             `follow` hands over                                          old: CORRUPT
+//!             `follow` copies the last deletes and the leases              old: CORRUPT
+//!             `follow` hands over                                          old: a second CORRUPT
 //!   undo      opens the old cluster again
 //! ```
 //!
@@ -13,15 +14,19 @@
 //! Without a step, it does the same as `etcdutl migrate`.
 
 mod change;
+mod checks;
 mod copier;
 mod dry_run;
 mod follow;
+mod hold;
 mod leases;
+mod round;
 mod save;
 mod side;
 mod state;
 mod storage;
 mod switch;
+mod v2;
 
 use std::path::PathBuf;
 
@@ -75,11 +80,13 @@ enum MigrateCommand {
     Follow {
         #[command(flatten)]
         to: Target,
-        /// Change nothing, and say what would not be copied; `--to` may be left out
+        /// Change nothing; say what would not be copied, and whether the copy can keep up; `--to` may be left out
         #[arg(long)]
         dry_run: bool,
     },
     /// Stop writes to the old cluster, and let the new one take over; `follow` must be running
+    ///
+    /// It begins only if the rest takes under a second. An old etcd still answers reads afterwards, so stop it at once.
     Switch {
         #[command(flatten)]
         to: Target,
@@ -127,14 +134,14 @@ impl Migrate {
             MigrateCommand::Save { file } => save::run(&old, &file).await,
             MigrateCommand::Follow { to, dry_run: true } => {
                 let new = to.to.is_some().then(|| to.side(global)).transpose()?;
-                dry_run::run(&old, new.as_ref()).await
+                dry_run::run(global, &old, new.as_ref()).await
             }
             MigrateCommand::Follow { to, dry_run: false } => {
-                follow::run(&old, &to.side(global)?).await
+                follow::run(global, &old, &to.side(global)?).await
             }
             MigrateCommand::Switch { to, give_up_after } => {
                 let patience = crate::global::bounded(&give_up_after)?;
-                switch::run(&old, &to.side(global)?, patience).await
+                switch::run(global, &old, &to.side(global)?, patience).await
             }
             MigrateCommand::Undo => switch::undo(&old).await,
         }

@@ -13,7 +13,7 @@ use crate::progress::Progress;
 
 pub(super) async fn run(old: &Side, path: &Path) -> Result<Outcome, Failure> {
     let endpoint = old.endpoint().await?;
-    if old.has_request_ids().await? {
+    if old.exactly_once().await?.is_some() {
         // kvd notes in its snapshots how much time leases have left.
         save(&old.client, &endpoint, path).await?;
     } else {

@@ -16,20 +16,22 @@ pub(super) enum Doors {
     Open,
     /// Reads, deletes, and renewals and ends of leases.
     NoWrites,
-    /// Nothing: the new cluster has taken over.
+    /// Reads and renewals, so its revision is the last one.
     Closed,
+    /// The new cluster has taken over. kvd refuses reads and renewals too, which etcd cannot.
+    Moved,
 }
 
-/// The next step of the copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
-    /// Copy the revisions after this one.
-    CopyAfter(i64),
-    /// Nothing: the new cluster has everything.
-    Nothing,
-    /// Stop: the new cluster has revisions that are not the old cluster's.
-    Refuse,
-}
+/// An alarm by which a switch marks the old cluster.
+pub(super) type Mark = (u64, AlarmType);
+
+// No member has these ids, so members leave the alarms alone, and a migration recognises its own ones.
+/// Makes [`Doors::NoWrites`].
+pub(super) const NO_WRITES: Mark = (u64::from_be_bytes(*b"migrate!"), AlarmType::Nospace);
+/// Makes [`Doors::Closed`].
+pub(super) const CLOSED: Mark = (u64::from_be_bytes(*b"migrate!"), AlarmType::Corrupt);
+/// Makes [`Doors::Moved`]. kvd's members know this id.
+pub(super) const MOVED: Mark = (u64::from_be_bytes(*b"migrated"), AlarmType::Corrupt);
 
 /// Users and roles of a cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,31 +46,33 @@ pub(super) struct Rights {
 }
 
 impl Doors {
-    /// Takes the cluster's alarms, and for each whether a migration raised it. A switch that was undone at its last
-    /// moment can leave CORRUPT alone.
-    pub(super) fn of(alarms: impl Iterator<Item = (bool, AlarmType)>) -> Self {
-        let own: Vec<AlarmType> =
-            alarms.filter_map(|(is_own, alarm)| is_own.then_some(alarm)).collect();
-        match own.contains(&AlarmType::Nospace) {
-            true if own.contains(&AlarmType::Corrupt) => Self::Closed,
-            true => Self::NoWrites,
-            false => Self::Open,
+    /// Takes the cluster's alarms. A mark counts only with those before it, because a switch that is undone at its last
+    /// moment can leave the later ones.
+    pub(super) fn of(alarms: &[Mark]) -> Self {
+        match [NO_WRITES, CLOSED, MOVED].map(|mark| alarms.contains(&mark)) {
+            [false, _, _] => Self::Open,
+            [true, false, _] => Self::NoWrites,
+            [true, true, false] => Self::Closed,
+            [true, true, true] => Self::Moved,
         }
     }
 }
 
-/// Decides from the revisions of both clusters.
-pub(super) fn next(doors: Doors, old: i64, new: i64) -> Next {
-    match doors {
-        _ if new < old => Next::CopyAfter(new),
-        // Clients may write to the new cluster now.
-        Doors::Closed => Next::Nothing,
-        _ if new == old => Next::CopyAfter(new),
-        _ => Next::Refuse,
-    }
-}
-
 impl Rights {
+    /// Removes the differences between releases that have no effect.
+    pub(super) fn new(
+        changes: Option<(bool, u64)>,
+        users: BTreeMap<String, Vec<String>>,
+        mut roles: BTreeMap<String, Vec<Permission>>,
+    ) -> Self {
+        // This role may do everything. Some releases of etcd report that, and others the permissions that it was granted.
+        roles.entry("root".to_owned()).and_modify(Vec::clear);
+        for permissions in roles.values_mut() {
+            permissions.sort_by_key(|it| (it.key.clone(), it.range_end.clone(), it.perm_type));
+        }
+        Self { changes, users, roles }
+    }
+
     /// Names the first difference between the old cluster, which is this one, and the new one.
     pub(super) fn difference(&self, new: &Self) -> Option<String> {
         if let Some(user) = differing(&self.users, &new.users) {
@@ -81,7 +85,7 @@ impl Rights {
             (Some((old, _)), Some((new, _))) if old != new => {
                 Some("authentication is on in only one of them".to_owned())
             }
-            (Some((_, old)), Some((_, new))) if old != new => {
+            (Some((_, old)), Some((_, new))) if old != new && !self.users.is_empty() => {
                 Some("a password changed, or other changes were taken back".to_owned())
             }
             _ => None,
@@ -103,22 +107,23 @@ mod tests {
 
     #[test]
     fn only_own_alarms_count() {
-        let doors = |alarms: &[(bool, AlarmType)]| Doors::of(alarms.iter().copied());
-        assert_eq!(doors(&[(false, AlarmType::Nospace), (false, AlarmType::Corrupt)]), Doors::Open);
-        assert_eq!(doors(&[(true, AlarmType::Nospace)]), Doors::NoWrites);
-        let both = [(true, AlarmType::Corrupt), (true, AlarmType::Nospace)];
-        assert_eq!(doors(&both), Doors::Closed);
-        assert_eq!(doors(&[(true, AlarmType::Corrupt)]), Doors::Open);
+        assert_eq!(Doors::of(&[(1, AlarmType::Nospace), (1, AlarmType::Corrupt)]), Doors::Open);
+        assert_eq!(Doors::of(&[NO_WRITES]), Doors::NoWrites);
+        assert_eq!(Doors::of(&[CLOSED, NO_WRITES]), Doors::Closed);
+        assert_eq!(Doors::of(&[CLOSED, MOVED, NO_WRITES]), Doors::Moved);
+        assert_eq!(Doors::of(&[CLOSED, MOVED]), Doors::Open);
     }
 
     #[test]
-    fn a_new_cluster_ahead_is_refused_until_clients_may_use_it() {
-        assert_eq!(next(Doors::Open, 9, 7), Next::CopyAfter(7));
-        assert_eq!(next(Doors::NoWrites, 9, 9), Next::CopyAfter(9));
-        assert_eq!(next(Doors::NoWrites, 9, 10), Next::Refuse);
-        assert_eq!(next(Doors::Closed, 9, 8), Next::CopyAfter(8), "the last deletes");
-        assert_eq!(next(Doors::Closed, 9, 9), Next::Nothing);
-        assert_eq!(next(Doors::Closed, 9, 10), Next::Nothing);
+    fn permissions_count_unless_the_role_is_root() {
+        let rights = |role: &str, keys: &[&'static str]| {
+            let to = |key: &&'static str| Permission { key: (*key).into(), ..Default::default() };
+            let roles = BTreeMap::from([(role.to_owned(), keys.iter().map(to).collect())]);
+            Rights::new(Some((false, keys.len() as u64)), BTreeMap::new(), roles)
+        };
+        assert_eq!(rights("root", &["a"]).difference(&rights("root", &[])), None);
+        assert_eq!(rights("r", &["a", "b"]).difference(&rights("r", &["b", "a"])), None);
+        assert!(rights("r", &["a"]).difference(&rights("r", &[])).is_some());
     }
 
     #[test]
