@@ -201,7 +201,9 @@ impl SnapshotFile<File> {
     pub fn etcd_member(&mut self) -> Result<EtcdMember, FileError> {
         self.check(false)?;
         match (&self.data_dir, &self.format) {
-            (Some(data_dir), Format::Database(Some(state))) => data_dir.member(&state.database),
+            (Some(data_dir), Format::Database(Some(state))) => {
+                data_dir.survey.member(&self.source, &state.database.meta)
+            }
             _ => Err(FileError::Foreign),
         }
     }

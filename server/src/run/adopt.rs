@@ -8,7 +8,7 @@ mod directory;
 mod election;
 mod reports;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +82,9 @@ pub(super) async fn adopt(
             }
             Some(Note::Joined(_)) | None => return Ok(()),
         };
-        let urls = urls_of_others(&report.etcd, report.etcd.id).collect();
+        // The flags add no voter, but they can lead to members that this log lacks, or to a copy of this directory.
+        let urls = urls_of_others(&report.etcd, report.etcd.id).chain(urls_in_flags(config));
+        let urls = urls.collect();
         let (report, shown) = watch::channel(alone_if_meant(config, report));
         let (directory, is_forced) = (directory.clone(), config.force_new_cluster);
         let election = Election { directory, report, file, urls, is_forced };
@@ -162,8 +164,7 @@ async fn complete(config: &Config, joined: Joined) -> anyhow::Result<()> {
 
 /// A member without data must not found an empty cluster while the members in its flags have etcd's data.
 async fn wait_for_the_others(config: &Config, dialer: &Dialer, progress: &mut Progress) {
-    let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
-    let urls: BTreeSet<&String> = others.flat_map(|(_, urls)| urls).collect();
+    let urls: Vec<String> = urls_in_flags(config).collect();
     loop {
         let peers = join_all(urls.iter().map(|url| reports::ask(dialer, url))).await;
         let peers: Vec<Peer> = peers.into_iter().flatten().collect();
@@ -174,6 +175,13 @@ async fn wait_for_the_others(config: &Config, dialer: &Dialer, progress: &mut Pr
         progress.waits(reason.to_owned(), &[]);
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// The peer URLs of the other members in `--initial-cluster`.
+fn urls_in_flags(config: &Config) -> impl Iterator<Item = String> {
+    let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
+    let urls = others.flat_map(|(_, urls)| urls.clone());
+    urls.filter(|url| !config.initial_advertise_peer_urls.contains(url))
 }
 
 async fn blocking<T: Send + 'static>(

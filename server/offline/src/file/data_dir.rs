@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kvd_core::codec::DecodeError;
 use kvd_core::snapshot::etcd::{Damage, Imported, Log, Record, Replay, Tail};
 
-use super::etcd_member::{EtcdMember, Survey};
+use super::etcd_member::Survey;
 use super::notes::{self, Notes};
 use super::overlay::Overlay;
 use super::{FileError, READ_BYTES};
@@ -21,6 +21,8 @@ pub(super) struct DataDir {
     database: File,
     /// The parts that the last replay left out.
     pub(super) warnings: Vec<String>,
+    /// The facts about the member that the last replay found.
+    pub(super) survey: Survey,
 }
 
 /// A position in the log.
@@ -35,23 +37,13 @@ impl DataDir {
     pub(super) fn open(root: &Path, log: &Path) -> Result<Self, FileError> {
         let database = File::open(root.join("member/snap/db"))?;
         database.try_lock_shared()?;
-        Ok(Self { root: root.to_owned(), log: log.to_owned(), database, warnings: Vec::new() })
+        let (root, log) = (root.to_owned(), log.to_owned());
+        Ok(Self { root, log, database, warnings: Vec::new(), survey: Survey::default() })
     }
 
     /// Another handle of the database.
     pub(super) fn database(&self) -> io::Result<File> {
         self.database.try_clone()
-    }
-
-    /// Describes the member whose database has this state.
-    pub(super) fn member(&self, state: &Imported) -> Result<EtcdMember, FileError> {
-        let (mut tail, mut survey) = (Tail::after(state.meta.applied.index), Survey::default());
-        read(&segments(&self.log)?, |record, place| {
-            tail.take(&record).map_err(|error| place.damaged(error))?;
-            survey.take(record);
-            Ok(())
-        })?;
-        survey.finish(&self.database, &state.meta, &tail)
     }
 
     /// Applies the requests that the log has and the database lacks; `None` if there are none. Checks the whole log
@@ -60,12 +52,15 @@ impl DataDir {
         let segments = segments(&self.log)?;
         let mut tail = Tail::after(state.meta.applied.index);
         let mut notes = Notes::open(&self.root)?;
+        let mut survey = Survey::default();
         let end = read(&segments, |record, place| {
             notes.take(&record);
+            survey.take(&record);
             tail.take(&record).map_err(|error| place.damaged(error))
         })?;
         tail.check().map_err(|error| end.damaged(error))?;
         self.warnings = notes.warnings();
+        self.survey = survey.with_tail(&tail);
         if !tail.has_requests() {
             return Ok(None);
         }

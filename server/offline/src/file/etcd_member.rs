@@ -99,45 +99,51 @@ pub(super) struct Survey {
     owner: Option<(u64, u64)>,
     /// The last entry in the log, even if the database has it.
     last: Position,
+    /// The last committed entry, if the database lacks it.
+    committed: Option<Position>,
     snapshot: Index,
     changes: Vec<Entry>,
 }
 
 impl Survey {
     /// Takes the next record of the log.
-    pub(super) fn take(&mut self, record: Record) {
+    pub(super) fn take(&mut self, record: &Record) {
         match record {
             Record::Owner(cluster, member) => self.owner = Some((cluster.0, member.0)),
-            Record::Snapshot(index) => self.snapshot = index,
+            Record::Snapshot(index) => self.snapshot = *index,
             Record::Entry(entry) => {
                 self.last = position((entry.term, entry.index));
                 // The entry replaces all those from its index on.
                 self.changes.truncate(self.changes.partition_point(|it| it.index < entry.index));
-                self.changes.extend(entry.change.is_some().then_some(entry));
+                self.changes.extend(entry.change.is_some().then(|| entry.clone()));
             }
             Record::Commit(_) | Record::Metadata | Record::Torn => {}
         }
     }
 
-    /// Call it after the last record. `meta` describes the database.
-    pub(super) fn finish(
-        self,
+    /// Call it after the last record.
+    pub(super) fn with_tail(self, tail: &Tail) -> Self {
+        Self { committed: tail.committed().map(position), ..self }
+    }
+
+    /// The member that has this log and this database, which `meta` describes.
+    pub(super) fn member(
+        &self,
         database: &impl ReadAt,
         meta: &Meta,
-        tail: &Tail,
     ) -> Result<EtcdMember, FileError> {
         let (cluster, id) = self.owner.ok_or(DecodeError::Contradiction("its log has no owner"))?;
         let applied = position((meta.applied.term, meta.applied.index));
         // A cluster that etcd founded has the same first entries, but no snapshot of them.
         let is_restored = self.last.term == FIRST_TERM && self.snapshot == Index(self.last.index);
-        let committed = tail.committed().map_or(applied, position);
+        let committed = self.committed.unwrap_or(applied);
         // Earlier releases of etcdutl write the members only to the log.
         let (mut members, after) =
             if is_restored { (BTreeMap::new(), 0) } else { (stored(database)?, applied.index) };
         let mut sets = vec![voters(&members)];
-        for entry in self.changes.into_iter().filter(|entry| entry.index.0 > after) {
+        for entry in self.changes.iter().filter(|entry| entry.index.0 > after) {
             let is_committed = is_restored || entry.index.0 <= committed.index;
-            let change = MemberChange::decode(entry.change.unwrap_or_default())?;
+            let change = MemberChange::decode(entry.change.clone().unwrap_or_default())?;
             let own = members.get(&id).cloned();
             apply(&mut members, change)?;
             if is_committed {
@@ -254,9 +260,9 @@ mod tests {
         let (mut tail, mut survey) = (Tail::after(Index(1)), Survey::default());
         for record in [Record::Owner(ClusterId(7), MemberId(1))].into_iter().chain(log) {
             tail.take(&record).unwrap();
-            survey.take(record);
+            survey.take(&record);
         }
-        survey.finish(&file, &meta, &tail).unwrap()
+        survey.with_tail(&tail).member(&file, &meta).unwrap()
     }
 
     /// The members, and the sets of voters.

@@ -116,6 +116,11 @@ pub(super) enum Obstacle {
          replace`"
     )]
     Outrun(u64),
+    #[error(
+        "two nodes have the data directory of member {0:x}: give each node its own; with etcdutl, restore for each \
+         with its --name and --initial-advertise-peer-urls, and the same --initial-cluster"
+    )]
+    Twin(u64),
 }
 
 /// Why a member does not start.
@@ -137,6 +142,10 @@ pub(super) enum Refusal {
 pub(super) fn next_step(own: &Report, heard: &Heard) -> Step {
     if !own.etcd.members.contains_key(&own.etcd.id) {
         return Step::Refuse(Refusal::Removed);
+    }
+    let reports = heard.reports.iter().map(|report| report.etcd.id);
+    if reports.chain(heard.running.iter().map(|running| running.id)).any(|id| id == own.etcd.id) {
+        return Step::Wait(Obstacle::Twin(own.etcd.id));
     }
     // An outdated cluster may run beside the right one, so one member that admits this one is enough.
     let steps = heard.running.iter().map(|running| join(&own.etcd, running));

@@ -93,11 +93,6 @@ pub(super) async fn hear(
                 heard.etcds.push(url.clone())
             }
             Ok(Peer::Runs(it)) if it.cluster == own.etcd.cluster => heard.running.push(it),
-            Ok(Peer::Adopts(it))
-                if (it.etcd.cluster, it.etcd.id) == (own.etcd.cluster, own.etcd.id) =>
-            {
-                absent.push(format!("{url}: its data directory is of this same member"));
-            }
             Ok(Peer::Adopts(it)) if it.etcd.cluster == own.etcd.cluster => heard.reports.push(it),
             Ok(_) => absent.push(format!("{url}: it belongs to another cluster")),
             Err(error) => absent.push(format!("{url}: {error:#}")),

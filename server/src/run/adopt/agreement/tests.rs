@@ -241,6 +241,13 @@ fn a_learner_neither_counts_nor_wins() {
 }
 
 #[test]
+fn two_copies_of_one_member_do_not_both_go_on() {
+    let own = report(1, Stage::Waits, &[&[1]]);
+    assert_eq!(next_step(&own, &with(&[])), Step::Found);
+    assert_eq!(next_step(&own, &with(std::slice::from_ref(&own))), Step::Wait(Obstacle::Twin(1)));
+}
+
+#[test]
 fn different_snapshots_do_not_mix() {
     let [mut one, mut two] = [1, 2].map(|id| report(id, Stage::Stands, &[&[1, 2, 3]]));
     (one.etcd.snapshot, two.etcd.snapshot) = (Some(7), Some(7));
