@@ -233,23 +233,75 @@ fn a_vote_survives_crashes_of_the_voter_and_the_candidate() -> Result<()> {
 }
 
 #[test]
+fn members_without_data_found_a_cluster_only_if_none_has_data() -> Result<()> {
+    let folder = memory_folder()?;
+    let mut old = Cluster::start_in(&Program::etcd()?, &vec![folder.path().to_owned(); 3], &[])?;
+    (0..3).try_for_each(|at| old.member(at).kill())?;
+    let [first, second, third] = old.members() else { unreachable!("there are three") };
+    [first, second].into_iter().try_for_each(|member| fs::remove_dir_all(member.data_dir()))?;
+    let mut empty = [kvd(first, &[ADOPT])?, kvd(second, &[ADOPT])?];
+    empty.iter().try_for_each(|member| member.wait_log("an absent one may have etcd's"))?;
+    let mut full = kvd(third, &[ADOPT])?;
+    empty.iter().try_for_each(|member| member.wait_log("have not taken over etcd's yet"))?;
+
+    // Like kubeadm's first node, it lists only itself.
+    empty[0].arguments_mut().push(format!("--initial-cluster=m0={}", first.peer_url()));
+    empty[0].spawn()?;
+    empty[0].wait_log("members of a cluster call it")?;
+
+    empty[0].arguments_mut().pop();
+    full.kill()?;
+    fs::remove_dir_all(third.data_dir())?;
+    [&mut empty[0], &mut full].into_iter().try_for_each(Member::spawn)?;
+    empty.iter().chain([&full]).try_for_each(Member::wait_ready)
+}
+
+/// Only the leader has the entry that removes the other member, so it needs that member's vote.
+#[test]
+fn a_removal_that_was_not_committed_is_completed() -> Result<()> {
+    let folder = memory_folder()?;
+    // The leader must stay one until it has taken the entry.
+    let flags = ["--strict-reconfig-check=false", "--election-timeout=3000"].map(str::to_owned);
+    let mut old = Cluster::start_in(&Program::etcd()?, &vec![folder.path().to_owned(); 2], &flags)?;
+    let all = Caller::new(&old.endpoints())?;
+    all.put("k", "etcd")?;
+    let leader = all.leader()?;
+    let id = all.status(&old.endpoints()[1 - leader])?.header.context("a header")?.member_id;
+    old.member(1 - leader).kill()?;
+    let words = ["--endpoints", &old.endpoints()[leader], "member", "remove", &format!("{id:x}")];
+    let mut etcdctl = programs::command(Etcd::V3_5.program("etcdctl")?);
+    ensure!(!etcdctl.args(words).arg("--command-timeout=2s").output()?.status.success());
+    old.member(leader).kill()?;
+    let _other = kvd(&old.members()[1 - leader], &[ADOPT])?;
+    ensure_serves(&kvd(&old.members()[leader], &[ADOPT])?, "etcd")
+}
+
+#[test]
 fn going_on_alone_takes_a_flag() -> Result<()> {
     let folder = memory_folder()?;
-    let mut old = Cluster::start_in(&Program::etcd()?, &vec![folder.path().to_owned(); 2], &[])?;
+    let mut old = Cluster::start_in(&Program::etcd()?, &vec![folder.path().to_owned(); 3], &[])?;
     caller(&old.members()[0])?.put("k", "etcd")?;
-    (0..2).try_for_each(|at| old.member(at).kill())?;
+    (0..3).try_for_each(|at| old.member(at).kill())?;
     ensure_refuses(kvd(&old.members()[0], &[])?, "stop etcd on all members")?;
 
     let mut other = kvd(&old.members()[1], &[ADOPT])?;
     other.wait_log("no quorum of the old cluster")?;
     ensure_refuses(kvd(&old.members()[0], &[ADOPT, FORCE])?, "start without the flag")?;
     other.kill()?;
-    let alone = kvd(&old.members()[0], &[ADOPT, FORCE])?;
+    let mut alone = kvd(&old.members()[0], &[ADOPT, FORCE])?;
     ensure_serves(&alone, "etcd")?;
     ensure!(members(&alone)?.1.len() == 1, "{:?}", members(&alone));
 
     other.spawn()?;
-    ensure_refuses(other, "not in the cluster any more")
+    ensure_refuses(other, "not in the cluster any more")?;
+
+    // While it is down, the others cannot know of it. They stop as soon as it is back.
+    alone.kill()?;
+    let mut others = [kvd(&old.members()[1], &[ADOPT])?, kvd(&old.members()[2], &[ADOPT])?];
+    others.iter().try_for_each(Member::wait_ready)?;
+    alone.spawn()?;
+    others.iter_mut().try_for_each(|other| other.wait_end().map(|_status| ()))?;
+    ensure_serves(&alone, "etcd")
 }
 
 /// Replaces the member's data directory by one that etcdutl restores.

@@ -6,6 +6,7 @@
 mod agreement;
 mod directory;
 mod election;
+mod empty;
 mod reports;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::Router;
-use futures_util::future::join_all;
 use kvd_config::Config;
 use kvd_core::ids::MemberId;
 use kvd_member::Dialer;
@@ -30,7 +30,6 @@ use tokio::time::Instant;
 use self::agreement::{Decision, Report, Stage};
 use self::directory::{Directory, Joined, Note};
 use self::election::{Election, urls_of_others};
-use self::reports::Peer;
 use super::encryption::Encryption;
 use super::ports::bind_peers;
 use crate::listen;
@@ -62,11 +61,11 @@ pub(super) async fn adopt(
     let directory = Directory::of(config);
     let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
     let mut progress = Progress { status, since: Instant::now() };
+    let mut ports = bind_peers(config, encryption, meters).await?;
     if !directory.has_etcd_data() && !directory.has_kvd_data() && !directory.is_half_moved() {
-        wait_for_the_others(config, &dialer, &mut progress).await;
+        empty::wait(config, &dialer, &mut ports, &mut progress).await;
         return Ok(());
     }
-    let mut ports = bind_peers(config, encryption, meters).await?;
     let adopted = async {
         let _lock = directory.lock()?;
         if directory.is_half_moved() {
@@ -85,9 +84,10 @@ pub(super) async fn adopt(
         // The flags add no voter, but they can lead to members that this log lacks, or to a copy of this directory.
         let urls = urls_of_others(&report.etcd, report.etcd.id).chain(urls_in_flags(config));
         let urls = urls.collect();
+        let seats = report.etcd.members.values().cloned().collect();
         let (report, shown) = watch::channel(alone_if_meant(config, report));
         let (directory, is_forced) = (directory.clone(), config.force_new_cluster);
-        let election = Election { directory, report, file, urls, is_forced };
+        let election = Election { directory, report, file, seats, urls, is_forced };
         let joined = tokio::select! {
             joined = election.run(&dialer, &mut progress) => joined?,
             never = listen::serve_meanwhile(&mut ports, reports::while_adopting(shown)) => match never {},
@@ -160,21 +160,6 @@ async fn complete(config: &Config, joined: Joined) -> anyhow::Result<()> {
         "took over etcd's data; the old files can be deleted once you are sure to stay"
     );
     Ok(())
-}
-
-/// A member without data must not found an empty cluster while the members in its flags have etcd's data.
-async fn wait_for_the_others(config: &Config, dialer: &Dialer, progress: &mut Progress) {
-    let urls: Vec<String> = urls_in_flags(config).collect();
-    loop {
-        let peers = join_all(urls.iter().map(|url| reports::ask(dialer, url))).await;
-        let peers: Vec<Peer> = peers.into_iter().flatten().collect();
-        if peers.is_empty() || peers.iter().any(|peer| matches!(peer, Peer::Runs(_))) {
-            return;
-        }
-        let reason = "this member has no data, and the others have not taken over etcd's yet";
-        progress.waits(reason.to_owned(), &[]);
-        tokio::time::sleep(POLL).await;
-    }
 }
 
 /// The peer URLs of the other members in `--initial-cluster`.

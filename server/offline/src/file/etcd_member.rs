@@ -29,6 +29,8 @@ pub struct EtcdMember {
     pub committed: Position,
     /// The members at the end of its log.
     pub members: BTreeMap<u64, Seat>,
+    /// The members whose removal may not be committed, so that their votes may be needed.
+    pub leaving: Vec<Seat>,
     /// The voters at `committed`, and after each later change. Any of these sets may be in force.
     pub voters: Vec<BTreeSet<u64>>,
     /// The hash of the snapshot, if `etcdutl snapshot restore` made the directory and no etcd has added to it.
@@ -140,11 +142,14 @@ impl Survey {
         // Earlier releases of etcdutl write the members only to the log.
         let (mut members, after) =
             if is_restored { (BTreeMap::new(), 0) } else { (stored(database)?, applied.index) };
-        let mut sets = vec![voters(&members)];
+        let (mut sets, mut leaving) = (vec![voters(&members)], Vec::new());
         for entry in self.changes.iter().filter(|entry| entry.index.0 > after) {
             let is_committed = is_restored || entry.index.0 <= committed.index;
             let change = MemberChange::decode(entry.change.clone().unwrap_or_default())?;
             let own = members.get(&id).cloned();
+            if let (MemberChange::Remove(removed), false) = (&change, is_committed) {
+                leaving.extend(members.get(&removed.0).cloned());
+            }
             apply(&mut members, change)?;
             if is_committed {
                 sets.clear();
@@ -164,6 +169,7 @@ impl Survey {
             last: self.last.max(applied),
             committed,
             members,
+            leaving,
             voters: sets,
             snapshot: is_restored.then_some(hash),
         })
@@ -282,6 +288,10 @@ mod tests {
         assert_eq!(ids(log.clone()), "[1, 2, 3, 4] [{1, 2, 3}]");
         log.push(change(2, 3, 0, 4, r#","clientURLs":null,"isPromote":true"#));
         assert_eq!(ids(log), "[1, 2, 3, 4] [{1, 2, 3}, {1, 2, 3, 4}]");
+
+        let removal = member(vec![change(2, 2, 1, 3, "")]);
+        assert!(!removal.members.contains_key(&3));
+        assert_eq!(removal.leaving[0].peer_urls, ["http://m3:1"]);
 
         let leave = change(2, 2, 1, 1, "");
         assert_eq!(ids(vec![leave.clone()]), "[1, 2, 3] [{1, 2, 3}, {2, 3}]");

@@ -97,7 +97,7 @@ pub(super) enum Obstacle {
     Newer(u64),
     #[error(
         "this member voted for the log of member {0:x}, which has not started the cluster yet; if that member is lost \
-         for good, replace `member` by `member.etcd` in the data directories of all others, and start them again"
+         for good, stop all others, go back to `member.etcd` on those that have it, and start them again"
     )]
     Candidate(u64),
     #[error(

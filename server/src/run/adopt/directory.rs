@@ -159,17 +159,19 @@ impl Directory {
         Ok(new)
     }
 
-    /// Creates the new member with etcd's state. Returns the entry at which that state is.
+    /// Creates the new member with etcd's state. Returns the entry at which that state is. Those of `seats` that are no
+    /// members count as removed, so they stop if they meet this member.
     pub(super) fn convert(
         &self,
         file: &mut SnapshotFile<File>,
         etcd: &EtcdMember,
+        seats: &[Seat],
     ) -> anyhow::Result<Position> {
         let named = |seat: &Seat| {
             let (name, client_urls) = (seat.name.clone(), seat.client_urls.clone());
             (MemberId(seat.id), Member { name, client_urls, ..Member::default() })
         };
-        let founding = Founding::with_names(etcd.members.values().map(named).collect());
+        let founding = Founding::with_names(seats.iter().map(named).collect());
         let first =
             write_first_state(file, &mut self.prepare(etcd)?, founding, etcd.membership(), 0)?;
         Ok(Position { term: first.applied.term.0, index: first.applied.index.0 })

@@ -5,7 +5,7 @@ use std::fs::File;
 
 use anyhow::Context as _;
 use kvd_member::Dialer;
-use kvd_offline::{EtcdMember, Position, SnapshotFile};
+use kvd_offline::{EtcdMember, Position, Seat, SnapshotFile};
 use tokio::sync::watch;
 
 use super::agreement::{Decision, Report, Stage, Step, next_step, next_step_alone};
@@ -19,6 +19,8 @@ pub(super) struct Election {
     pub(super) report: watch::Sender<Report>,
     /// etcd's data, locked; `None` once its files have moved.
     pub(super) file: Option<SnapshotFile<File>>,
+    /// The members in etcd's data, even if this one goes on alone.
+    pub(super) seats: Vec<Seat>,
     /// The peer URLs of the other members.
     pub(super) urls: BTreeSet<String>,
     /// Whether the operator has told it to go on alone.
@@ -81,9 +83,9 @@ impl Election {
 
     async fn convert(&mut self, etcd: EtcdMember) -> anyhow::Result<Position> {
         let mut file = self.file.take().context("a member that has voted cannot stand")?;
-        let directory = self.directory.clone();
+        let (directory, seats) = (self.directory.clone(), self.seats.clone());
         let (first, file) =
-            blocking(move || Ok((directory.convert(&mut file, &etcd)?, file))).await?;
+            blocking(move || Ok((directory.convert(&mut file, &etcd, &seats)?, file))).await?;
         self.file = Some(file);
         Ok(first)
     }
@@ -115,5 +117,6 @@ impl Election {
 
 /// The peer URLs of all members in this log except one.
 pub(super) fn urls_of_others(etcd: &EtcdMember, own: u64) -> impl Iterator<Item = String> {
-    etcd.members.values().filter(move |seat| seat.id != own).flat_map(|seat| seat.peer_urls.clone())
+    let all = etcd.members.values().chain(&etcd.leaving);
+    all.filter(move |seat| seat.id != own).flat_map(|seat| seat.peer_urls.clone())
 }

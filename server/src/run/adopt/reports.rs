@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use axum::Router;
 use axum::body::Body;
+use axum::middleware::map_request;
 use axum::routing::get;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -22,6 +23,7 @@ use kvd_config::Url;
 use kvd_core::ids::MemberId;
 use kvd_member::Dialer;
 use kvd_member::node::peer_side::PeerSide;
+use kvd_member::shutdown::Shutdown;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -44,6 +46,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 pub(super) enum Peer {
     Adopts(Report),
     Runs(Running),
+    /// A member of kvd without data.
+    Empty,
     Etcd { cluster: u64 },
 }
 
@@ -52,14 +56,26 @@ pub(super) fn while_adopting(report: watch::Receiver<Report>) -> Router {
     route(move || Some(Peer::Adopts(report.borrow().clone())))
 }
 
-/// The route of a running member, for latecomers. A founder whose cluster has no entries yet reports nothing.
+/// The routes of a member without data. Any request begins `called`.
+pub(super) fn while_empty(called: Shutdown) -> Router {
+    let note = move |request: Request<Body>| {
+        called.begin();
+        std::future::ready(request)
+    };
+    route(|| Some(Peer::Empty)).fallback(StatusCode::NOT_FOUND).layer(map_request(note))
+}
+
+/// The route of a running member, for latecomers.
 pub(super) fn while_running(
     side: Arc<PeerSide>,
     id: MemberId,
     decision: Option<Decision>,
 ) -> Router {
     route(move || {
-        let reply = side.members().ok().filter(|reply| reply.applied > 0)?;
+        let reply = side.members().ok()?;
+        if reply.applied == 0 {
+            return Some(Peer::Empty);
+        }
         let members = || reply.members.iter();
         Some(Peer::Runs(Running {
             cluster: reply.cluster_id,
@@ -94,6 +110,7 @@ pub(super) async fn hear(
             }
             Ok(Peer::Runs(it)) if it.cluster == own.etcd.cluster => heard.running.push(it),
             Ok(Peer::Adopts(it)) if it.etcd.cluster == own.etcd.cluster => heard.reports.push(it),
+            Ok(Peer::Empty) => absent.push(format!("{url}: it has no data")),
             Ok(_) => absent.push(format!("{url}: it belongs to another cluster")),
             Err(error) => absent.push(format!("{url}: {error:#}")),
         }

@@ -31,6 +31,7 @@ fn etcd(id: u64, last: Position, voters: &[&[u64]]) -> EtcdMember {
         committed: Position::default(),
         members: voters.iter().copied().flatten().map(seat).collect(),
         voters: voters.iter().map(|ids| ids.iter().copied().collect()).collect(),
+        leaving: Vec::new(),
         snapshot: None,
     }
 }
