@@ -22,7 +22,7 @@ use kvd_kit::programs::Etcd;
 use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::http;
-use kvd_tests::migration::{Migration, kvctl};
+use kvd_tests::migration::{self, Migration, kvctl, write_backlog};
 use kvd_tests::snapshot::run;
 
 use super::moves::{ROOT, Release, Stop};
@@ -175,7 +175,7 @@ fn events(
                 Ok(Some(Ok(Update::Progress { .. }))) | Err(_) => {}
                 // The old cluster is kvd, so the client must move.
                 Ok(Some(Err(end))) if end.to_string().contains("has taken over") => {
-                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    wait::until_async("clients move", async || Ok(is_enough(0))).await?;
                     break;
                 }
                 Ok(other) => bail!("the watch ended: {other:?}"),
@@ -430,4 +430,28 @@ fn a_cluster_that_was_just_compacted_migrates() -> anyhow::Result<()> {
     wait::until("the change is copied", || Ok(target.get("k")?.is_some_and(|kv| kv.value == "2")))?;
     compact(last)?;
     migration.switch().map(drop)
+}
+
+/// etcd executes concurrent requests in any order, and its followers leave out the reads of a transaction.
+#[test]
+fn the_members_of_a_new_etcd_agree_after_a_backlog() -> anyhow::Result<()> {
+    let (folder, etcdutl) = (memory_folder()?, Etcd::V3_6.program("etcdutl")?);
+    let old = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let source = Caller::new(&old.endpoints())?;
+    let (moving, places) =
+        Migration::prepare(&old.endpoints(), None, folder.path(), 3, Some(&etcdutl))?;
+    write_backlog(&source, 600)?;
+    let new = Cluster::start_at(&Program::etcd_of(Etcd::V3_6)?, places, &[])?;
+    let _follow = moving.follow()?;
+    let last = migration::revision(&source)?;
+    let hash = |url: String| -> anyhow::Result<u32> {
+        let member = Caller::new(std::slice::from_ref(&url))?;
+        wait::until("the backlog is copied", || Ok(migration::revision(&member)? >= last))?;
+        Ok(member.run(|client| async move { client.hash_kv(&url, last).await })?.hash)
+    };
+    let expected = hash(old.endpoints().remove(0))?;
+    for url in new.endpoints() {
+        ensure!(hash(url.clone())? == expected, "{url} has another history");
+    }
+    Ok(())
 }

@@ -1,9 +1,8 @@
 //! Revisions of the old cluster as transactions for the new one; pure.
 //!
 //! One revision becomes one transaction with the same changes in the same order, so the new cluster gives it the same
-//! revision. Several transactions are in flight at a time, and a server may execute them in any order. So each begins with
-//! a read at the revision before it, which fails the whole transaction if it arrives early. Its comparisons fail if it
-//! was executed already.
+//! revision. Several transactions are in flight at a time, and a server may execute them in any order. So each has a
+//! [`Guard`], which fails if it arrives early, and comparisons that fail if it was executed already.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +28,33 @@ pub(super) struct Change {
     events: Vec<Event>,
 }
 
+/// How a transaction waits for its turn.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Guard {
+    /// It begins with a read at the revision before it, which fails the whole transaction. This is only for kvd: etcd up
+    /// to 3.6 leaves reads out on each member at which no client waits, so its members would diverge.
+    Revision,
+    /// A comparison that holds only once the change before it is made.
+    Trace(Compare),
+    /// All earlier changes are made.
+    First,
+}
+
+impl Guard {
+    /// The guard for etcd, after these changes in flight. `None` if no comparison tells whether the last one is made.
+    pub(super) fn after(in_flight: &[Change]) -> Option<Self> {
+        let Some(before) = in_flight.last() else { return Some(Self::First) };
+        let last = before.events.last()?;
+        let key = &last.kv.as_ref()?.key;
+        if last.r#type() == EventType::Put {
+            return Some(Self::Trace(Compare::mod_revision(key.clone()).equals(before.revision)));
+        }
+        // The key is also absent before it is created.
+        let is_created = in_flight.iter().flat_map(Change::puts).any(|kv| kv.key == key);
+        (!is_created).then(|| Self::Trace(Compare::absent(key.clone())))
+    }
+}
+
 impl Change {
     /// Splits the events of a watch, which are ordered, into revisions.
     pub(super) fn split(events: Vec<Event>) -> Vec<Self> {
@@ -49,7 +75,7 @@ impl Change {
     }
 
     /// The transaction that repeats this change.
-    pub(super) fn transaction(&self) -> TxnRequest {
+    pub(super) fn transaction(&self, guard: Guard) -> TxnRequest {
         let ops = self.events.iter().filter_map(|event| {
             let KeyValue { key, value, lease, .. } = event.kv.clone()?;
             Some(match event.r#type() {
@@ -57,7 +83,7 @@ impl Change {
                 EventType::Delete => Op::delete(key),
             })
         });
-        self.guarded(ops)
+        self.guarded(guard, ops)
     }
 
     /// First key and end of the range, if this change may be the deletion of a range that is too large to delete key by
@@ -73,9 +99,9 @@ impl Change {
     }
 
     /// Like `transaction`, for a range that was found to have exactly the keys of this change.
-    pub(super) fn deletion(&self, (key, range_end): (Bytes, Bytes)) -> TxnRequest {
+    pub(super) fn deletion(&self, guard: Guard, (key, range_end): (Bytes, Bytes)) -> TxnRequest {
         let range = DeleteRangeRequest { key, range_end, ..Default::default() };
-        self.guarded([range.into()])
+        self.guarded(guard, [range.into()])
     }
 
     /// Number of changed keys.
@@ -93,12 +119,17 @@ impl Change {
         puts.filter_map(|event| event.kv.as_ref())
     }
 
-    fn guarded(&self, ops: impl IntoIterator<Item = Op>) -> TxnRequest {
-        let revision = self.revision - 1;
-        let order =
-            RangeRequest { key: FIRST_KEY, revision, count_only: true, ..Default::default() };
-        let ops = nested(std::iter::once(order.into()).chain(ops).collect());
-        let mut txn = Txn::new();
+    fn guarded(&self, guard: Guard, ops: impl IntoIterator<Item = Op>) -> TxnRequest {
+        let (mut txn, mut read) = (Txn::new(), None);
+        match guard {
+            Guard::Revision => {
+                let (key, revision) = (FIRST_KEY, self.revision - 1);
+                read = Some(RangeRequest { key, revision, count_only: true, ..Default::default() });
+            }
+            Guard::Trace(trace) => txn = txn.when(trace),
+            Guard::First => {}
+        }
+        let ops = nested(read.map(Op::from).into_iter().chain(ops).collect());
         if let Some(first) = self.events.first()
             && let Some(KeyValue { key, .. }) = &first.kv
         {
@@ -174,23 +205,36 @@ mod tests {
         let changes = Change::split(events);
         let revisions: Vec<_> = changes.iter().map(|one| (one.revision, one.len())).collect();
         assert_eq!(revisions, [(5, 2), (6, 1)]);
-        let ops = changes[0].transaction().success;
+        let ops = changes[0].transaction(Guard::Revision).success;
         assert!(matches!(ops[1].request, Some(Request::RequestPut(_))), "the order counts");
         assert!(matches!(ops[2].request, Some(Request::RequestDeleteRange(_))));
     }
 
     #[test]
-    fn a_change_needs_the_revision_before_it() {
-        let deleted = change([delete("a", 7)]);
-        for txn in [deleted.transaction(), deleted.deletion(("a".into(), "b".into()))] {
-            let first = &txn.success[0].request;
-            assert!(matches!(first, Some(Request::RequestRange(range)) if range.revision == 6));
+    fn only_the_guard_for_kvd_reads() {
+        let first = |guard| change([delete("a", 7)]).transaction(guard).success.remove(0).request;
+        let read = first(Guard::Revision);
+        assert!(matches!(read, Some(Request::RequestRange(range)) if range.revision == 6));
+        for guard in [Guard::First, Guard::Trace(Compare::absent("b"))] {
+            assert!(matches!(first(guard), Some(Request::RequestDeleteRange(_))));
         }
     }
 
     #[test]
+    fn a_change_is_recognised_by_its_last_event() {
+        let written = change([delete("a", 7), put("b", 7)]);
+        let (other, deleted) = (change([put("c", 7)]), change([delete("b", 8)]));
+        let trace = |compare| Some(Guard::Trace(compare));
+        assert_eq!(Guard::after(&[]), Some(Guard::First));
+        let modified = Compare::mod_revision("b").equals(7);
+        assert_eq!(Guard::after(std::slice::from_ref(&written)), trace(modified));
+        assert_eq!(Guard::after(&[other, deleted.clone()]), trace(Compare::absent("b")));
+        assert_eq!(Guard::after(&[written, deleted]), None, "b was absent before, too");
+    }
+
+    #[test]
     fn a_change_does_not_happen_twice() {
-        let conditions = |change: Change| change.transaction().compare.len();
+        let conditions = |change: Change| change.transaction(Guard::Revision).compare.len();
         assert_eq!(conditions(change([put("a", 7)])), 1);
         assert_eq!(conditions(change([delete("a", 7)])), 2);
     }
@@ -199,7 +243,7 @@ mod tests {
     fn large_revisions_are_nested() {
         for count in [1, 127, 128, 4_095, 4_096, 70_000] {
             let events: Vec<_> = (0..count).map(|at| put(&format!("{at:06}"), 7)).collect();
-            let (found, longest) = shape(&change(events).transaction().success);
+            let (found, longest) = shape(&change(events).transaction(Guard::Revision).success);
             assert_eq!(found, count + 1);
             assert!(longest <= OPS_MAX, "{count} keys need {longest} operations on one way");
         }

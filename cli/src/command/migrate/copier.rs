@@ -13,7 +13,7 @@ use kvd_client::{Client, Update, Watch};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use super::change::Change;
+use super::change::{Change, Guard};
 use super::checks::ANEW;
 use super::leases::Leases;
 use super::round::{self, Fate};
@@ -107,7 +107,7 @@ impl<'a> Copier<'a> {
 
     async fn write(&self, mut queue: mpsc::Receiver<Change>) -> Result<Infallible, Failure> {
         // With request ids, a member that was frozen cannot execute a request after it was given up.
-        let client = self.new.exactly_once().await?.unwrap_or_else(|| self.new.client.clone());
+        let kvd = self.new.exactly_once().await?;
         let (mut waiting, mut window, mut reached) = (Vec::new(), round::WINDOW_MIN, self.copied());
         let mut answered = None;
         loop {
@@ -127,33 +127,37 @@ impl<'a> Copier<'a> {
             }
             let changes = &waiting[..round::length(&waiting, window)];
             let (sent, before) = (changes.len(), waiting.len());
-            reached = self.round(&client, changes, reached).await?;
+            reached = self.round(kvd.as_ref(), changes, reached).await?;
             answered = Some(Instant::now());
             waiting.retain(|change| change.revision > reached);
             window = round::next_window(window, sent, before - waiting.len());
         }
     }
 
-    /// Sends changes, and returns the revision that the new cluster has afterwards.
+    /// Sends changes, and returns the revision that the new cluster has afterwards. `kvd` is its client with request
+    /// ids, unless it is etcd.
     async fn round(
         &self,
-        client: &Client,
+        kvd: Option<&Client>,
         changes: &[Change],
         mut reached: i64,
     ) -> Result<i64, Failure> {
         let mut requests = Vec::with_capacity(changes.len());
-        for change in changes {
+        for (at, change) in changes.iter().enumerate() {
+            let guard =
+                if kvd.is_some() { Some(Guard::Revision) } else { Guard::after(&changes[..at]) };
+            let Some(guard) = guard else { break };
             requests.push(match change.deleted_range() {
                 Some(range)
                     if usize::try_from(self.new.count(range.clone()).await?)
                         == Ok(change.len()) =>
                 {
-                    change.deletion(range)
+                    change.deletion(guard, range)
                 }
-                _ => change.transaction(),
+                _ => change.transaction(guard),
             });
         }
-        let fates = round::send(client, requests).await;
+        let fates = round::send(kvd.unwrap_or(&self.new.client), requests).await;
         // The first change overtakes nothing. If it is misplaced, it was made already, or cannot be.
         let is_stuck = matches!(fates.first(), Some(Fate::Misplaced));
         let mut is_unclear = is_stuck;
