@@ -135,7 +135,10 @@ fn check_local(config: &Value) -> Result<()> {
     let local = config["etcd"]["local"].as_object().context("etcd.local")?;
     let keys: Vec<&String> = local.keys().collect();
     ensure!(keys == ["dataDir", "extraArgs", "imageRepository", "imageTag"], "{config}");
-    ensure!(local["imageTag"] == "latest" && local["dataDir"] == "/var/lib/kvd", "{config}");
+    ensure!(
+        local["imageTag"] == env!("CARGO_PKG_VERSION") && local["dataDir"] == "/var/lib/kvd",
+        "{config}"
+    );
     ensure!(local["extraArgs"] == serde_json::json!([]), "{config}");
     Ok(())
 }

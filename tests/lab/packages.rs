@@ -113,14 +113,16 @@ fn unpack_image(image: &Path, layout: &Path, root: &Path) -> Result<Value> {
     Ok(read(blob(&manifest["config"])?)?["config"].take())
 }
 
-/// Runs the demo as a container runtime would: in the image's root, as its user, and with its command.
+/// Runs the demo as a container runtime would: in the image's root, with its command, and as the chart's user.
 fn check_image(root: &Path, config: &Value) -> Result<()> {
     let user = config["User"].as_str().context("the image names a user")?;
-    assert_eq!(user, "65532:65532");
+    assert_eq!(user, "0:0", "kubeadm's pod names no user, and its files belong to root");
     let kvd = config["Cmd"][0].as_str().context("the image has a command")?;
     let proc = root.join("proc");
     fs::create_dir(&proc)?;
-    for command in [[kvd, "demo"], ["/usr/local/bin/etcdctl", "version"]] {
+    for (user, command) in
+        [("65532:65532", [kvd, "demo"]), (user, ["/usr/local/bin/etcdctl", "version"])]
+    {
         // The mount and all members end with the namespaces, also after a failure.
         run(tool("unshare")?
             .args(["--pid", "--fork", "--kill-child"])

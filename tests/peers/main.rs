@@ -13,6 +13,7 @@ mod etcdctl;
 mod formats;
 mod harness;
 mod http;
+mod kubeadm;
 mod kubernetes;
 mod manual;
 mod migrate;

@@ -30,7 +30,7 @@ Description of the cluster, in YAML:
   name: kvd                       # distinguishes clusters
   data-dir: /var/lib/kvd          # a member may have its own
   program: /usr/local/bin/kvd     # in the systemd unit
-  image: kvd:latest               # in the static pod
+  image: kvd:1.2.3                # in the static pod; default: kvd with kvctl's version
   client-port: 2379
   peer-port: 2380
   metrics-port: 2381
@@ -137,7 +137,7 @@ fn program() -> String {
 }
 
 fn image() -> String {
-    "kvd:latest".to_owned()
+    concat!("kvd:", env!("CARGO_PKG_VERSION")).to_owned()
 }
 
 fn revocation_list() -> bool {

@@ -127,12 +127,12 @@ impl Kubeadm {
 }
 
 /// The file with which kubeadm starts the members itself, in place of etcd. It takes the image from
-/// `<repository>/etcd:<tag>`.
+/// `<repository>/etcd:<tag>`, and upgrades a cluster only if the tag is a semantic version.
 pub(super) fn local(cluster: &Description, version: Kubeadm) -> String {
     let (place, tag) = match cluster.image.rsplit_once(':') {
         // A colon before a slash belongs to the registry's port.
         Some((place, tag)) if !tag.contains('/') => (place, tag),
-        _ => (cluster.image.as_str(), "latest"),
+        _ => (cluster.image.as_str(), env!("CARGO_PKG_VERSION")),
     };
     let repository = place.rsplit_once('/').map_or("localhost", |(repository, _)| repository);
     yaml(&json!({
