@@ -17,7 +17,12 @@ use crate::listen::{self, Port};
 const LISTENING: Duration = Duration::from_secs(5);
 
 /// Returns once the member may start as its flags say.
-pub(super) async fn wait(config: &Config, dialer: &Dialer, ports: &mut [Port], progress: &mut Progress) {
+pub(super) async fn wait(
+    config: &Config,
+    dialer: &Dialer,
+    ports: &mut [Port],
+    progress: &mut Progress,
+) {
     let (urls, called): (Vec<String>, _) = (urls_in_flags(config).collect(), Shutdown::new());
     let waited = async {
         if urls.is_empty() {

@@ -48,7 +48,9 @@ pub(super) enum Peer {
     Runs(Running),
     /// A member of kvd without data.
     Empty,
-    Etcd { cluster: u64 },
+    Etcd {
+        cluster: u64,
+    },
 }
 
 /// The route of a member that takes part in the election.
