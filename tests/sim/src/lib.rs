@@ -39,6 +39,7 @@ pub const FOUND_BY_SCENES: &[(&str, &str)] = &[
     ("ack-early", "disaster::an_acknowledged_write_outlives_a_blackout"),
     ("address-believed", "leader::one_that_is_to_move_is_reached_until_it_does"),
     ("fork-followed", "disaster::a_member_with_a_longer_history_follows_nobody"),
+    ("torn-tail-refused", "disaster::a_member_starts_with_a_torn_frame"),
     ("cleanup-stops-journal", BACKUPS),
     ("failed-put-assumed", BACKUPS),
     ("gap-skipped", BACKUPS),

@@ -57,7 +57,6 @@ const FOUND_BY: &[(&str, u64)] = &[
     ("rows-before-meta", 0),
     ("silence-is-consent", 0),
     ("skip-fsync", 0),
-    ("torn-tail-refused", 322),
     ("truncation-forgotten", 1),
     ("txn-torn-apart", 0),
     ("vote-forgotten", 0),

@@ -60,6 +60,23 @@ fn an_acknowledged_write_outlives_a_blackout() {
     scene.ensure_all_is_well();
 }
 
+/// The power fails while a follower syncs a frame of many sectors, so only some of them reach its disk.
+#[test]
+fn a_member_starts_with_a_torn_frame() {
+    let mut scene = Scene::new(23);
+    scene.pause(true);
+    for seed in 0..3 {
+        let leader = scene.leader();
+        let follower = (leader + 1) % NAMES.len();
+        scene.machines[follower].cut_power_at_next_sync(seed);
+        scene.put_value(leader, "v".repeat(8000)).expect("two members are a quorum");
+        scene.until("the power fails", |machines| machines[follower].cut().is_some());
+        scene.restart(follower, None);
+        scene.until("all serve", |machines| machines.iter().all(serves));
+    }
+    scene.ensure_all_is_well();
+}
+
 /// All members start with the same state, whenever the power fails.
 #[test]
 fn a_cluster_begins_anew_with_a_snapshot() {

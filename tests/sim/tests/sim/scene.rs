@@ -251,9 +251,13 @@ impl Scene {
     }
 
     pub(super) fn put(&mut self, member: usize) -> Result<(), Status> {
+        self.put_value(member, "more".to_owned())
+    }
+
+    pub(super) fn put_value(&mut self, member: usize, value: String) -> Result<(), Status> {
         self.ask(async move {
             let mut client = KvClient::new(channel(NAMES[member], CLIENT_PORT));
-            client.put(put("k/0", "more")).await.map(|_answer| ())
+            client.put(put("k/0", &value)).await.map(|_answer| ())
         })
     }
 
