@@ -88,6 +88,10 @@ impl Member for Source {
         self.node.header().cluster_id
     }
 
+    fn went_on_alone(&self) -> bool {
+        self.node.went_on_alone
+    }
+
     fn leads(&self) -> bool {
         self.node.leads() && !self.node.fence().is_raised()
     }

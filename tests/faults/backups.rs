@@ -196,3 +196,17 @@ fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()>
     ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("in the gap"));
     Ok(())
 }
+
+#[test]
+fn a_copy_that_goes_on_alone_begins_another_history() -> Result<()> {
+    let backups = Backups::new()?;
+    let (mut cluster, caller) = start(&backups, &[])?;
+    caller.put("key", "production")?;
+    cluster.member(0).arguments_mut().push("--force-new-cluster".to_owned());
+    restart(&mut cluster, &backups)?;
+    // The flag is ignored now, so the second history goes on.
+    restart(&mut cluster, &backups)?;
+    let refusal = backups.refusal(&[])?;
+    ensure!(refusal.contains("2 histories could be meant"), "{refusal}");
+    Ok(())
+}

@@ -63,7 +63,7 @@ pub(crate) fn time(millis: u64) -> SystemTime {
 
 /// Appends an entry to a journal, without the secret of tokens if it has that.
 pub fn encode(noted: &Noted, journal: &mut Vec<u8>) {
-    let Entry { log_id, proposal, membership } = &noted.entry;
+    let Entry { log_id, proposal, membership } = as_stored(noted.entry.clone());
     let start = journal.len();
     journal.put_bytes(0, HEAD_BYTES);
     for number in [noted.millis, log_id.index.0, log_id.term.0, log_id.node.0] {
@@ -73,14 +73,18 @@ pub fn encode(noted: &Noted, journal: &mut Vec<u8>) {
     let length = membership.as_ref().map_or(0, |membership| membership.len() + 1);
     journal.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
     journal.extend_from_slice(membership.as_deref().unwrap_or_default());
-    let proposal =
-        proposal.as_ref().map(|all| without_token_key(all).unwrap_or_else(|| all.clone()));
     journal.extend_from_slice(proposal.as_deref().unwrap_or_default());
     let content = start + HEAD_BYTES;
     let length = u32::try_from(journal.len() - content).unwrap_or(u32::MAX);
     let sum = crc32c::crc32c(&journal[content..]);
     journal[start..start + 4].copy_from_slice(&length.to_le_bytes());
     journal[start + 4..content].copy_from_slice(&sum.to_le_bytes());
+}
+
+/// The entry without the secret of tokens.
+pub(crate) fn as_stored(entry: Entry) -> Entry {
+    let proposal = entry.proposal.map(|all| without_token_key(&all).unwrap_or(all));
+    Entry { proposal, ..entry }
 }
 
 /// `None` if the proposal has no such secret.

@@ -17,7 +17,7 @@ use kvd_offline::SnapshotFile;
 use self::replay::{Hashes, Replay};
 use crate::part;
 use crate::plan::earlier::{self, Chain, Content};
-use crate::plan::{Catalog, Damaged, History, Moment, Recorded as _, Route, Span, describe, shown};
+use crate::plan::{Catalog, Damaged, History, Moment, Recorded as _, Route, Span, describe, owner, shown};
 use crate::repository::{ReadError, Repository};
 use crate::store::Store;
 
@@ -51,6 +51,8 @@ pub struct Recovered {
     pub hashes: usize,
     /// The files that had to be avoided, each with the reason.
     pub damage: Vec<String>,
+    /// The ids of the location's other histories, unless the request named one.
+    pub others: Vec<String>,
 }
 
 impl Recovered {
@@ -78,15 +80,20 @@ pub struct Verified {
 }
 
 impl<S: Store> Repository<S> {
-    /// The snapshots of all histories, the oldest history first.
-    pub async fn spans(&self) -> anyhow::Result<Vec<Span>> {
-        Ok(self.catalog().await?.all(None)?.iter().flat_map(|history| history.spans()).collect())
+    /// The id and the snapshots of each history, the oldest first.
+    pub async fn histories(&self) -> anyhow::Result<Vec<(String, Vec<Span>)>> {
+        Ok(self.catalog().await?.all(None)?.iter().map(|it| (it.id(), it.spans())).collect())
     }
 
     /// Exactly the state of that moment. The error says which moments the backup has.
     pub async fn recover(&self, request: Request<'_>) -> anyhow::Result<Recovered> {
-        let catalog = self.catalog().await?;
+        let mut catalog = self.catalog().await?;
+        if request.history.is_none() {
+            self.read_rosters(&mut catalog, request.scratch).await?;
+        }
         let history = catalog.choose(request.moment, request.history)?;
+        let mut others: Vec<_> = catalog.all(None)?.iter().map(|other| other.id()).collect();
+        others.retain(|other| *other != history.id() && request.history.is_none());
         let hashes = (!request.skip_hash_check).then(|| history.hashes());
         let (mut damaged, mut damage) = (Damaged::new(), Vec::new());
         let error = loop {
@@ -95,7 +102,7 @@ impl<S: Store> Repository<S> {
                 Err(error) => break error,
             };
             match self.replay(&route, hashes.as_ref(), request.scratch).await {
-                Ok(replay) => return Ok(Recovered { damage, ..replay.finish(history.id()) }),
+                Ok(replay) => return Ok(Recovered { damage, others, ..replay.finish(history.id()) }),
                 Err(ReadError::Damaged(path, reason)) if !active(Mutant::OlderChainUnused) => {
                     damage.push(format!("{path}: {reason:#}"));
                     damaged.insert(path);
@@ -104,8 +111,21 @@ impl<S: Store> Repository<S> {
                 Err(error) => break error.into_error(),
             }
         };
-        let damage = damage.iter().take(DAMAGE_SHOWN).map(|one| format!("\n  cannot use {one}"));
-        Err(anyhow!("{error:#}{}{}", damage.collect::<String>(), describe(&[history])))
+        let damage = damage.iter().take(DAMAGE_SHOWN).map(|one| format!("cannot use {one}\n  "));
+        Err(anyhow!("{}{error:#}{}", damage.collect::<String>(), describe(&[history])))
+    }
+
+    /// Finds the members of backups in format 1 that seem to go on in a newer history. Only their content names them.
+    async fn read_rosters(&self, catalog: &mut Catalog, scratch: &Path) -> anyhow::Result<()> {
+        for line in &mut catalog.earlier {
+            let is_continued = catalog.histories.iter().any(|history| line.leads_to(history));
+            let Some(route) = line.routes().pop().filter(|_| is_continued) else { continue };
+            // If it is damaged, the numbers alone decide.
+            if let Ok(replay) = self.replay(&route, None, scratch).await {
+                line.roster = owner::roster(replay.finish(line.id()).state.view()?.members());
+            }
+        }
+        Ok(())
     }
 
     /// Replays every snapshot with its journal, of one history or of all.

@@ -20,7 +20,7 @@ use kvd_core::codec::DecodeError;
 use kvd_core::command::Entry;
 use kvd_core::ids::Revision;
 use kvd_core::outcome::{Fatal, Rejection};
-use kvd_core::snapshot::Piece;
+use kvd_core::snapshot::{Capture, Piece};
 use kvd_core::snapshot::etcd::{Damage, Import, Imported, Release, Replay};
 use kvd_core::snapshot::stream_file::{self, HEAD_BYTES, Head, HeadError};
 use kvd_core::view::{Access, KvHash, View};
@@ -179,6 +179,8 @@ struct State {
     database: Imported,
     /// The state with what only the log has.
     replay: Option<Replay>,
+    /// An earlier state of the replay, which takes the place of its last one.
+    held: Option<Capture>,
 }
 
 impl SnapshotFile<File> {
@@ -212,13 +214,28 @@ impl SnapshotFile<File> {
 impl SnapshotFile<File> {
     /// The state of a database that was checked before.
     pub fn view(&mut self) -> Result<View, FileError> {
+        if let Format::Database(Some(state)) = &self.format
+            && let Some(held) = &state.held
+        {
+            return Ok(held.view().clone());
+        }
         Ok(self.replay()?.view())
     }
 
     /// Applies the next entry of kvd's log to that state, and returns the new one.
     pub fn follow(&mut self, entry: &Entry) -> Result<View, FileError> {
-        self.replay()?.follow(entry)?;
-        self.view()
+        let replay = self.replay()?;
+        replay.follow(entry)?;
+        Ok(replay.view())
+    }
+
+    /// Makes the present state the one that is restored, whatever entries follow.
+    pub fn hold(&mut self) -> Result<(), FileError> {
+        let capture = self.replay()?.capture();
+        if let Format::Database(Some(state)) = &mut self.format {
+            state.held = Some(capture);
+        }
+        Ok(())
     }
 
     /// The version of etcd's database format; `None` if the file does not name it.
@@ -339,7 +356,7 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
             Some(view) => (view.state_hash().folded(), view.revision(), view.count()),
             None => (database.hash, database.meta.revision, database.keys),
         };
-        self.format = Format::Database(Some(Box::new(State { database, replay })));
+        self.format = Format::Database(Some(Box::new(State { database, replay, held: None })));
         Ok(Checked { hash, revision, keys, size_bytes })
     }
 
@@ -351,9 +368,9 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
         if matches!(self.format, Format::Database(None)) {
             self.check(false)?;
         }
-        match &self.format {
-            Format::Database(Some(state)) => match &state.replay {
-                Some(replay) => replayed(&self.source, &state.database, replay, take),
+        match &mut self.format {
+            Format::Database(Some(state)) => match state.held.take().or_else(|| state.replay.as_ref().map(Replay::capture)) {
+                Some(capture) => replayed(&self.source, &state.database, capture, take),
                 None => database::pieces(&self.source, &state.database, take),
             },
             Format::Database(None) => Err(FileError::Foreign.into()),
@@ -373,10 +390,9 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
 fn replayed<E: From<FileError>>(
     source: &impl ReadAt,
     database: &Imported,
-    replay: &Replay,
+    mut capture: Capture,
     mut take: impl FnMut(Piece) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut capture = replay.capture();
     capture.send_after(database.meta.revision);
     let mut has_earlier = capture.base().is_none();
     loop {

@@ -24,8 +24,11 @@ pub(super) async fn list(
     key_file: Option<&Path>,
 ) -> Result<Outcome, Failure> {
     global.allow(&OWN_FORMATS)?;
-    let spans = async { open(location, key_file)?.spans().await }.await.map_err(failure)?;
-    Ok(Outcome::printed(Reply::Backups(spans).print(global)))
+    let histories = async { open(location, key_file)?.histories().await }.await.map_err(failure)?;
+    let lacking = histories.iter().filter(|(_, spans)| spans.is_empty());
+    let stderr = lacking.map(|(id, _)| format!("Warning: history {id} has no snapshot")).collect();
+    let spans = histories.into_iter().flat_map(|(_, spans)| spans).collect();
+    Ok(Outcome { stderr, ..Outcome::printed(Reply::Backups(spans).print(global)) })
 }
 
 /// The flags that select a state in a backup.
@@ -66,11 +69,12 @@ impl Selection {
             open(location, self.backup_key_file.as_deref())?.recover(request).await
         };
         let recovered = recovered.await.map_err(failure)?;
-        let Recovered { history, revision, time, damage, .. } = &recovered;
+        let Recovered { history, revision, time, damage, others, .. } = &recovered;
         let time = format_rfc3339_millis(*time);
         let damage = damage.iter().map(|one| format!("Warning: other files replace {one}"));
         let reached = format!("Reached revision {revision} at {time} in history {history}");
-        let lines = damage.chain([reached]).collect();
+        let others = others.iter().map(|id| format!("Note: this location also has history {id}"));
+        let lines = damage.chain(others).chain([reached]).collect();
         Ok((recovered, lines))
     }
 

@@ -109,6 +109,12 @@ impl Restore {
                     "--at, --history and --backup-key-file are for the URL of backups",
                 ));
             }
+            if options.file.is_dir() && !options.file.join("member").exists() {
+                return Err(Failure::error(format!(
+                    "{} is no data directory of etcd; a location of backups is a URL: file:///…",
+                    options.file.display()
+                )));
+            }
             return Ok((kvd_offline::restore(options).map_err(failure)?, Vec::new()));
         }
         options.check().map_err(failure)?;

@@ -17,7 +17,7 @@ use anyhow::{Context as _, ensure};
 use kvd_core::ids::{Index, Revision};
 
 use super::name::{SNAPSHOT, parse_time};
-use super::{Damaged, History, Moment, PRECISION, Recorded, Route, Span, shown};
+use super::{Damaged, History, Moment, PRECISION, Recorded, Roster, Route, Span, owner, shown};
 use crate::store::Object;
 
 /// A restore skips 1,000,000,000 indexes, and by default as many revisions. A cluster does not use half as many between
@@ -117,7 +117,11 @@ pub(crate) fn chains(objects: &[Object]) -> Vec<Chain> {
 
 /// Chains that one cluster can have written; never empty.
 #[derive(Clone, Debug)]
-pub(crate) struct Line(Vec<Chain>);
+pub(crate) struct Line {
+    chains: Vec<Chain>,
+    /// The members at its end; empty as long as they are unknown.
+    pub(crate) roster: Roster,
+}
 
 /// Puts each chain into the line that it continues most closely.
 pub(super) fn lines(chains: Vec<Chain>) -> Vec<Line> {
@@ -126,9 +130,9 @@ pub(super) fn lines(chains: Vec<Chain>) -> Vec<Line> {
         let index = chain.content.map(|content| content.first);
         let fitting =
             lines.iter_mut().filter(|it| it.can_lead_to(chain.begun, chain.revision, index));
-        match fitting.max_by_key(|line| line.0.last().map(|last| last.revision)) {
-            Some(line) => line.0.push(chain),
-            None => lines.push(Line(vec![chain])),
+        match fitting.max_by_key(|line| line.chains.last().map(|last| last.revision)) {
+            Some(line) => line.chains.push(chain),
+            None => lines.push(Line { chains: vec![chain], roster: Roster::new() }),
         }
     }
     lines
@@ -136,20 +140,24 @@ pub(super) fn lines(chains: Vec<Chain>) -> Vec<Line> {
 
 impl Line {
     fn can_lead_to(&self, time: SystemTime, revision: i64, index: Option<Index>) -> bool {
-        let before = || self.0.iter().rev().filter(|chain| chain.begun <= time);
+        let before = || self.chains.iter().rev().filter(|chain| chain.begun <= time);
         let mut known = before().take(1).chain(before().find(|chain| chain.content.is_some()));
         before().next().is_some() && known.all(|chain| chain.can_lead_to(time, revision, index))
     }
 
     /// Whether the same cluster went on to write that history after an upgrade.
-    pub(super) fn leads_to(&self, history: &History) -> bool {
+    pub(crate) fn leads_to(&self, history: &History) -> bool {
+        let is_shared = |(_, first): &(_, Roster)| self.roster.is_empty() || owner::has_half(&self.roster, first);
+        if !history.rosters.first().is_none_or(is_shared) {
+            return false;
+        }
         let points = history.points();
         let is_later = |point: &super::Point| {
             self.can_lead_to(point.time, point.at.revision.0, Some(point.at.index))
         };
         points.first().is_some_and(is_later)
             && points.last().is_some_and(|last| {
-                is_later(last) && self.0.last().is_some_and(|chain| chain.begun <= last.time)
+                is_later(last) && self.chains.last().is_some_and(|chain| chain.begun <= last.time)
             })
     }
 }
@@ -167,16 +175,17 @@ fn route_through(chains: &[Chain], until: Moment, least_revision: i64) -> Option
         ends: last.until(),
         least_revision: Revision(least_revision),
         least_index: Index(0),
+        misdated: Index(0),
     })
 }
 
 impl Recorded for Line {
     fn id(&self) -> String {
-        self.0.first().map(|chain| chain.directory.clone()).unwrap_or_default()
+        self.chains.first().map(|chain| chain.directory.clone()).unwrap_or_default()
     }
 
     fn spans(&self) -> Vec<Span> {
-        let nexts = self.0.iter().skip(1).map(Some).chain([None]);
+        let nexts = self.chains.iter().skip(1).map(Some).chain([None]);
         let span = |(chain, next): (&Chain, Option<&Chain>)| Span {
             history: self.id(),
             cluster: None,
@@ -187,11 +196,11 @@ impl Recorded for Line {
             bytes: chain.bytes,
             gap_until: chain.breaks_at().map(|_| next.map_or(chain.until(), |next| next.begun)),
         };
-        self.0.iter().zip(nexts).map(span).collect()
+        self.chains.iter().zip(nexts).map(span).collect()
     }
 
     fn extent(&self) -> Option<(RangeInclusive<i64>, RangeInclusive<SystemTime>)> {
-        let (first, last) = (self.0.first()?, self.0.last()?);
+        let (first, last) = (self.chains.first()?, self.chains.last()?);
         // Each entry makes at most one revision.
         let entries = match last.content {
             Some(content) => content.last.0.saturating_sub(content.first.0),
@@ -208,27 +217,27 @@ impl Recorded for Line {
             Moment::Revision(revision) => chain.revision <= revision,
             Moment::Time(time) => chain.begun <= time,
         };
-        let last = self.0.iter().rposition(is_start);
+        let last = self.chains.iter().rposition(is_start);
         let last = last.context("the backup has no snapshot from before that moment")?;
-        let mut least_revision = self.0[last].revision;
-        if matches!(moment, Moment::Time(time) if time > self.0[last].until()) {
+        let mut least_revision = self.chains[last].revision;
+        if matches!(moment, Moment::Time(time) if time > self.chains[last].until()) {
             // Only the next snapshot can show that the cluster was idle.
-            let end = shown(self.0[last].until());
-            let next = self.0.get(last + 1);
+            let end = shown(self.chains[last].until());
+            let next = self.chains.get(last + 1);
             least_revision = next
                 .with_context(|| format!("the backup ends at {end}, before that time"))?
                 .revision;
         }
-        let first = self.0[..=last].iter().rposition(|it| !damaged.contains(&it.snapshot()));
+        let first = self.chains[..=last].iter().rposition(|it| !damaged.contains(&it.snapshot()));
         let route =
-            first.and_then(|first| route_through(&self.0[first..=last], moment, least_revision));
+            first.and_then(|first| route_through(&self.chains[first..=last], moment, least_revision));
         let route = route.context("no usable snapshot is from before that moment")?;
         ensure!(!route.parts.iter().any(|part| damaged.contains(part)), "the journal has a gap");
         Ok(route)
     }
 
     fn routes(&self) -> Vec<Route> {
-        self.0.chunks(1).filter_map(|chain| route_through(chain, Moment::Newest, 0)).collect()
+        self.chains.chunks(1).filter_map(|chain| route_through(chain, Moment::Newest, 0)).collect()
     }
 
     fn hashes(&self) -> BTreeMap<Index, Vec<(u64, String)>> {

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use kvd_core::ids::{Index, Revision};
 use kvd_core::mutants::{Mutant, active};
 
-use super::{Damaged, Directory, Moment, Name, PRECISION, Point, Recorded, Roster, Route};
-use super::{Span, shown};
+use super::{Damaged, Directory, Moment, Name, Point, Recorded, Roster, Route};
+use super::{Span, clock, shown};
 use crate::store::Object;
 
 /// A part of the journal.
@@ -84,16 +84,23 @@ impl History {
 
     /// The points of all snapshots and parts, in order.
     pub(super) fn points(&self) -> BTreeSet<Point> {
-        self.parts.iter().map(|part| part.end).chain(self.snapshots.keys().copied()).collect()
+        let snapshots = self.snapshots.keys().chain(self.checked.last()).copied();
+        self.parts.iter().map(|part| part.end).chain(snapshots).collect()
     }
 
-    /// The newest point.
+    /// The newest point. The mark of a check counts, because it shows that its snapshot was lost.
     pub(crate) fn last(&self) -> Option<Point> {
-        self.journal_end().max(self.snapshots.keys().next_back().copied())
+        self.journal_end().max(self.snapshots.keys().next_back().max(self.checked.last()).copied())
     }
 
     pub(super) fn journal_end(&self) -> Option<Point> {
         self.parts.iter().map(|part| part.end).max()
+    }
+
+    /// The path and size of each part that has entries, the newest first.
+    pub(crate) fn newest_parts(&self) -> impl Iterator<Item = (String, u64)> {
+        let parts = self.parts.iter().rev().filter(|part| !part.is_idle());
+        parts.map(|part| (self.directory.path(&part.name()), part.bytes))
     }
 
     /// The newest roster.
@@ -159,38 +166,6 @@ impl History {
         })
     }
 
-    /// The neighbouring points between which the clock showed this time.
-    fn around(&self, time: SystemTime) -> anyhow::Result<(Point, Point)> {
-        let points = Vec::from_iter(self.points());
-        let (first, last) = points.first().zip(points.last()).context("the backup is empty")?;
-        let pairs = points.iter().copied().zip(points.iter().skip(1).chain([last]).copied());
-        let mut pairs: Vec<_> =
-            pairs.filter(|(before, after)| (before.time..=after.time).contains(&time)).collect();
-        // A clock that jumped ahead passed this time too, but it came back later.
-        let is_steady = |(before, after): &(Point, Point)| {
-            after.time <= before.time + after.uptime.saturating_sub(before.uptime) + PRECISION
-        };
-        if pairs.iter().any(is_steady) {
-            pairs.retain(is_steady);
-        }
-        let Some((one, other)) = pairs.first().zip(pairs.last()) else {
-            if time > last.time && active(Mutant::TimeBeyondEndAccepted) {
-                return Ok((*last, *last));
-            }
-            ensure!(time >= first.time, "the backup begins after that time");
-            bail!("the backup ends at {}, before that time", shown(last.time));
-        };
-        let is_again =
-            |point: &Point| (one.1..=other.0).contains(point) && point.time + PRECISION < time;
-        ensure!(
-            one.0.at == other.1.at || !points.iter().any(is_again),
-            "a leader's clock was set back and showed that time twice, after revisions {} and {}: give a revision",
-            one.0.at.revision,
-            other.0.at.revision
-        );
-        Ok(*other)
-    }
-
     fn route_of(&self, from: Point, parts: &[Part], until: Moment, ends: SystemTime) -> Route {
         let parts = parts.iter().filter(|part| !part.is_idle());
         Route {
@@ -202,6 +177,7 @@ impl History {
             ends,
             least_revision: from.at.revision,
             least_index: Index(0),
+            misdated: Index(0),
         }
     }
 }
@@ -240,10 +216,11 @@ impl Recorded for History {
 
     fn route(&self, moment: Moment, damaged: &Damaged) -> anyhow::Result<Route> {
         let last = self.last().context("the backup is empty")?;
-        let (before, goal) = match moment {
-            Moment::Newest | Moment::Revision(_) => (None, last),
-            Moment::Time(time) => self.around(time).map(|(before, goal)| (Some(before), goal))?,
+        let found = match moment {
+            Moment::Newest | Moment::Revision(_) => None,
+            Moment::Time(time) => Some(clock::find(Vec::from_iter(self.points()), time)?),
         };
+        let goal = found.map_or(last, |found| found.after);
         let is_start = |point: &Point| match moment {
             Moment::Newest => true,
             Moment::Revision(revision) => point.at.revision <= Revision(revision),
@@ -271,8 +248,8 @@ impl Recorded for History {
             end.at.revision,
             shown(end.time)
         );
-        let least_index = before.map_or(Index(0), |before| before.at.index);
-        Ok(Route { least_index, ..self.route_of(from, &parts, moment, goal.time) })
+        let (least_index, misdated) = found.map(|it| (it.before.at.index, it.misdated)).unwrap_or_default();
+        Ok(Route { least_index, misdated, ..self.route_of(from, &parts, moment, goal.time) })
     }
 
     fn routes(&self) -> Vec<Route> {

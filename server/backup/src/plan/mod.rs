@@ -1,6 +1,7 @@
 //! Decides from the names of files alone which history a restore means, which files it reads, and which files a leader
 //! may delete; pure.
 
+mod clock;
 pub(crate) mod earlier;
 mod history;
 mod name;
@@ -21,7 +22,7 @@ use kvd_core::mutants::{Mutant, active};
 use self::earlier::{Chain, Line};
 pub(crate) use self::history::History;
 pub use self::name::Position;
-pub(crate) use self::name::{Directory, Name, Point, Roster};
+pub(crate) use self::name::{Directory, Name, Point, Roster, SNAPSHOT};
 use crate::store::Object;
 
 /// The most by which the date of an entry may be late. If a date is less certain, a restore to that time is refused.
@@ -89,6 +90,8 @@ pub(crate) struct Route {
     pub(crate) least_revision: Revision,
     /// The moment is not long before this entry, unless a clock was wrong.
     pub(crate) least_index: Index,
+    /// The entries up to this one are from before the moment, whatever their dates say.
+    pub(crate) misdated: Index,
 }
 
 /// The paths of files that turned out to be unusable.

@@ -23,7 +23,7 @@ use kvd_core::view::View;
 /// The format of backups that this release writes. Format 1 is in [`super::earlier`].
 pub(super) const FORMAT: u32 = 2;
 
-pub(super) const SNAPSHOT: &str = "snapshot.db";
+pub(crate) const SNAPSHOT: &str = "snapshot.db";
 
 /// A state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -25,7 +25,11 @@ pub(crate) fn roster(members: &Members) -> Roster {
 /// time, but a member that goes on alone begins a new history.
 pub(crate) fn is_written_by(history: &History, own: &Roster) -> bool {
     active(Mutant::HistoryByClusterId)
-        || history.roster().is_some_and(|last| 2 * last.intersection(own).count() >= last.len())
+        || history.roster().is_some_and(|last| has_half(last, own))
+}
+
+pub(super) fn has_half(earlier: &Roster, later: &Roster) -> bool {
+    2 * earlier.intersection(later).count() >= earlier.len()
 }
 
 /// Whether the cluster once had the recorded state. It did not if its disks were set back to older copies.

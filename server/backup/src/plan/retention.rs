@@ -28,7 +28,8 @@ pub(crate) fn outdated(history: &History, kept: Duration) -> Vec<String> {
         let is_repeated = part.is_idle() && next.is_idle() && part.after == next.after;
         (is_repeated || is_old(&&part.end)).then(|| part.name())
     });
-    let rosters = history.rosters.iter().rev().skip(1);
+    // The first roster links the history to backups in format 1.
+    let rosters = history.rosters.iter().skip(1).rev().skip(1);
     let rosters = rosters.map(|(uptime, roster)| Name::Members(*uptime, roster.clone()));
     let names = snapshots.chain(checked).chain(parts).chain(rosters);
     names.map(|name| history.directory.path(&name)).collect()
@@ -41,7 +42,7 @@ pub(crate) fn abandoned(history: &History) -> Vec<String> {
     let is_abandoned = |name: &Name| match name {
         Name::Snapshot(_) | Name::Checked(_) => !active(Mutant::UploadsLeftBehind),
         // The caller may be writing the next part or roster.
-        Name::Part(_, point) => end.is_some_and(|end| point.uptime <= end.uptime),
+        Name::Part(_, point) => Some(*point) <= end,
         Name::Members(uptime, _) => Some(*uptime) <= newest,
     };
     let abandoned = history.unfinished.iter().filter(|(_, name)| is_abandoned(name));

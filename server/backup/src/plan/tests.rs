@@ -83,16 +83,41 @@ fn a_later_format_is_refused() {
     assert!(refused.to_string().contains("a later release"), "{refused}");
 }
 
+/// A history with one entry every 10 s, at these times of day.
+fn with_times(times: &[u64]) -> Catalog {
+    let mut names = vec![Name::Snapshot(point(1, 0, times[0]))];
+    for (index, time) in (1..).zip(&times[1..]) {
+        names.push(Name::Part(Index(index), point(index + 1, 10 * index, *time)));
+    }
+    catalog(&[], &[], &names)
+}
+
 #[test]
 fn a_time_that_a_clock_showed_twice_is_refused() {
-    let mut names = vec![Name::Snapshot(point(1, 0, 100))];
-    for (index, time) in (1..).zip([110, 120, 105, 115, 125]) {
-        names.push(Name::Part(Index(index), point(index + 1, 10 * index, time)));
+    let catalog = with_times(&[100, 110, 120, 130, 120, 130, 140, 150]);
+    for time in [111, 125, 139] {
+        assert!(refusal(&catalog, Moment::Time(at(time))).contains("was set between"), "{time}");
     }
-    let catalog = catalog(&[], &[], &names);
-    assert!(refusal(&catalog, Moment::Time(at(112))).contains("showed that time twice"));
     assert_eq!(route(&catalog, Moment::Time(at(102))).unwrap().parts.len(), 1);
-    assert_eq!(route(&catalog, Moment::Time(at(123))).unwrap().parts.len(), 5);
+    assert_eq!(route(&catalog, Moment::Time(at(145))).unwrap().parts.len(), 7);
+}
+
+#[test]
+fn a_clock_that_was_wrong_for_a_while_spoils_only_that_while() {
+    for wrong in [5000, 20] {
+        let catalog = with_times(&[1000, 1010, wrong, wrong + 10, 1040, 1050]);
+        assert!(refusal(&catalog, Moment::Time(at(1025))).contains("was wrong"));
+        assert!(refusal(&catalog, Moment::Time(at(1051))).contains("the backup ends"));
+        assert!(route(&catalog, Moment::Time(at(wrong + 5))).is_err());
+        assert_eq!(route(&catalog, Moment::Time(at(1005))).unwrap().misdated, Index(0));
+        assert_eq!(route(&catalog, Moment::Time(at(1045))).unwrap().misdated, Index(5));
+    }
+}
+
+#[test]
+fn the_mark_of_a_lost_snapshot_shows_a_gap() {
+    let catalog = catalog(&[], &[], &[Name::Snapshot(point(1, 0, 0)), Name::Checked(point(9, 90, 90))]);
+    assert!(refusal(&catalog, Moment::Newest).contains("the journal has a gap"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use kvd_core::codec::command_name;
-use kvd_core::ids::Index;
+use kvd_core::ids::{Index, Revision};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::View;
 use kvd_offline::{FileError, SnapshotFile};
@@ -33,8 +33,8 @@ pub(super) struct Replay<'a> {
     matched: usize,
     /// The date of the last entry.
     time: SystemTime,
-    /// An entry from after the route's time was found.
-    is_past: bool,
+    /// The revision of the route's moment, once the replay has gone past it.
+    held: Option<Revision>,
 }
 
 impl<'a> Replay<'a> {
@@ -53,7 +53,7 @@ impl<'a> Replay<'a> {
             error => ReadError::damaged(&route.snapshot, error),
         })?;
         let mut replay =
-            Self { state, view, route, hashes, matched: 0, time: route.begun, is_past: false };
+            Self { state, view, route, hashes, matched: 0, time: route.begun, held: None };
         let is_another = route.index.is_some_and(|index| index != replay.view.at().index);
         if is_another && !active(Mutant::HashesUncompared) {
             let reason = anyhow!("it is not the snapshot that its name says");
@@ -66,17 +66,16 @@ impl<'a> Replay<'a> {
     /// Whether further entries would be after the route's moment.
     pub(super) fn has_arrived(&self) -> bool {
         let revision = self.view.revision().0;
-        self.is_past || matches!(self.route.until, Moment::Revision(wanted) if revision >= wanted)
+        self.held.is_some() || matches!(self.route.until, Moment::Revision(wanted) if revision >= wanted)
     }
 
-    /// Applies the entries of a part that the state lacks, up to the route's moment.
+    /// Applies the entries of a part that the state lacks. It holds the state of the route's moment and goes on, because
+    /// only the end of a part has a hash that proves the entries before it.
     pub(super) fn follow(&mut self, path: &str, part: Bytes) -> Result<(), ReadError> {
         let damaged = |error| ReadError::damaged(path, error);
         let mut part = Reader::open(path, part).map_err(damaged)?;
         let mut continues = part.continues.filter(|_| self.hashes.is_some());
-        while !self.has_arrived()
-            && let Some(dated) = part.next().map_err(damaged)?
-        {
+        while let Some(dated) = part.next().map_err(damaged)? {
             let (index, next) = (dated.entry.log_id.index, self.view.at().index.next());
             let continues = continues.take();
             if index < next {
@@ -93,19 +92,24 @@ impl<'a> Replay<'a> {
                     "it continues another state than the files before it"
                 )));
             }
-            self.is_past = self.is_after_moment(&dated)?;
-            if !self.is_past {
-                self.view = self.state.follow(&dated.entry).with_context(|| path.to_owned())?;
-                self.time = dated.by;
-                self.compare()?;
+            if self.held.is_none() && (self.has_arrived() || self.is_after_moment(&dated)?) {
+                self.state.hold().context("holding the state")?;
+                self.held = Some(self.view.revision());
             }
+            match self.held {
+                None => self.time = dated.by,
+                Some(_) if self.hashes.is_none_or(BTreeMap::is_empty) => break,
+                Some(revision) => self.ensure_is_later(&dated, revision)?,
+            }
+            self.view = self.state.follow(&dated.entry).with_context(|| path.to_owned())?;
+            self.compare()?;
         }
         Ok(())
     }
 
     fn is_after_moment(&self, Dated { after, by, entry }: &Dated) -> anyhow::Result<bool> {
         let Moment::Time(time) = self.route.until else { return Ok(false) };
-        if *by <= time {
+        if *by <= time || entry.log_id.index <= self.route.misdated {
             return Ok(false);
         }
         let revision = self.view.revision();
@@ -125,6 +129,19 @@ impl<'a> Replay<'a> {
             shown(*after),
             shown(*by)
         )
+    }
+
+    /// An entry after the held state must not be from well before the route's time.
+    fn ensure_is_later(&self, dated: &Dated, held: Revision) -> anyhow::Result<()> {
+        ensure!(
+            !matches!(self.route.until, Moment::Time(time) if dated.by + PRECISION < time),
+            "a leader's clock was wrong after revision {held}: give a revision"
+        );
+        Ok(())
+    }
+
+    fn revision(&self) -> Revision {
+        self.held.unwrap_or(self.view.revision())
     }
 
     /// Compares the state with the hashes that any file has for its index.
@@ -149,7 +166,7 @@ impl<'a> Replay<'a> {
 
     /// Call it after the last part.
     pub(super) fn check_end(&self) -> anyhow::Result<()> {
-        let revision = self.view.revision();
+        let revision = self.revision();
         if let Moment::Revision(wanted) = self.route.until {
             ensure!(
                 revision.0 == wanted,
@@ -170,7 +187,7 @@ impl<'a> Replay<'a> {
             Moment::Revision(_) => self.time,
             Moment::Time(time) => time,
         };
-        let (revision, hashes) = (self.view.revision().0, self.matched);
-        Recovered { state: self.state, history, revision, time, hashes, damage: Vec::new() }
+        let (revision, hashes) = (self.revision().0, self.matched);
+        Recovered { state: self.state, history, revision, time, hashes, damage: Vec::new(), others: Vec::new() }
     }
 }

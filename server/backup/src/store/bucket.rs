@@ -16,6 +16,7 @@ use object_store::{ClientConfigKey, GetOptions, GetRange, ObjectStore as _, Obje
 use url::Url;
 
 use super::{Chunks, Object, Store, Wanted};
+use crate::plan::SNAPSHOT;
 
 /// Timeout of a request without data, and of the wait for the next bytes of a response.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The slowest upload that does not time out at the first attempt.
 const UPLOAD_BYTES_PER_SECOND: u64 = 4 << 10;
 
-/// The longest timeout of one request.
+/// The longest timeout of one request. The upload of a snapshot gets it at once, because the journal does not wait
+/// for it, and because a gateway may respond only when it has passed the data on.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) struct Bucket {
@@ -54,6 +56,19 @@ impl Bucket {
             .with_disable_bulk_delete(true)
             .build()?;
         Ok((self.client.get_or_init(|| client), key))
+    }
+
+    /// Waits for a request that sends this many bytes of a file.
+    async fn upload<T>(
+        &self,
+        path: &str,
+        bytes: usize,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> io::Result<T> {
+        match path.ends_with(SNAPSHOT) {
+            true => within(TIMEOUT_MAX, request).await,
+            false => self.in_time(bytes, request).await,
+        }
     }
 
     /// Waits for a request that sends this many bytes.
@@ -122,7 +137,7 @@ impl Store for Bucket {
 
     async fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
         let (client, key) = self.at(path)?;
-        self.in_time(content.len(), client.put(&key, content.into())).await.map(drop)
+        self.upload(path, content.len(), client.put(&key, content.into())).await.map(drop)
     }
 
     async fn delete(&self, path: &str) -> io::Result<()> {
@@ -143,7 +158,7 @@ impl Store for Bucket {
         chunk: Bytes,
     ) -> io::Result<String> {
         let ((client, key), id) = (self.at(path)?, id.to_owned());
-        let part = self.in_time(chunk.len(), client.put_part(&key, &id, number, chunk.into()));
+        let part = self.upload(path, chunk.len(), client.put_part(&key, &id, number, chunk.into()));
         Ok(part.await?.content_id)
     }
 

@@ -69,13 +69,17 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             }
         }
         if is_confirmed && tenure.is_restorable() {
-            self.update(|health, since| (health.reaches, *since) = (newest.confirmed, asked));
+            self.update(|health, since| (health.reaches, *since) = (newest.confirmed.map(|(time, _)| time), asked));
         }
         Ok(())
     }
 
     fn point(&self, tenure: &Tenure, tip: &Point, note: &Note) -> Point {
-        Point { at: note.at, uptime: tenure.uptime(), time: note.confirmed.unwrap_or(tip.time) }
+        let (time, uptime) = match note.confirmed {
+            Some((time, since_start)) => (time, tenure.uptime_at(self.started + since_start)),
+            None => (tip.time, tip.uptime),
+        };
+        Point { at: note.at, uptime, time }
     }
 
     fn advance(&self, tenure: &Tenure, end: Point) {

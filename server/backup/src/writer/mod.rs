@@ -22,7 +22,7 @@ use kvd_core::view::View;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::timeline::{Note, Timeline};
+use self::timeline::{Note, Now, Timeline};
 use crate::plan::Position;
 use crate::repository::Repository;
 use crate::store::Store;
@@ -41,6 +41,9 @@ const FOLLOWER_KEEPS: Duration = Duration::from_secs(30);
 pub trait Member {
     /// The id of its cluster.
     fn cluster(&self) -> ClusterId;
+
+    /// Whether it was started to go on without the other members, which may still write its old history.
+    fn went_on_alone(&self) -> bool;
 
     /// Whether it leads, and its state is not known to be wrong.
     fn leads(&self) -> bool;
@@ -141,6 +144,7 @@ pub async fn write(
         started: Instant::now(),
         timeline: RefCell::default(),
         health: RefCell::default(),
+        needs_new_history: Cell::new(member.went_on_alone()),
         is_stopping: Cell::new(false),
         changed: Notify::new(),
     };
@@ -177,6 +181,8 @@ struct Writer<'a, M, S> {
     timeline: RefCell<Timeline>,
     /// While this member leads: the health, and the instant from which it counts as behind.
     health: RefCell<Option<(Health, Instant)>>,
+    /// No existing history is this member's own until it has stored a roster.
+    needs_new_history: Cell<bool>,
     is_stopping: Cell<bool>,
     /// Wakes [`Writer::until`]; at least once for each [`CONFIRM_INTERVAL`].
     changed: Notify,
@@ -206,15 +212,18 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
 
     /// Notes the present state, and says whether it has all writes that were acknowledged before the call.
     async fn confirm(&self) -> (Note, bool) {
-        let asked = self.member.now();
+        let asked = self.now();
         let is_confirmed = timeout(CONFIRM_INTERVAL, self.member.confirm()).await == Ok(true);
         (self.note(is_confirmed.then_some(asked)), is_confirmed)
     }
 
-    fn note(&self, confirmed: Option<SystemTime>) -> Note {
+    fn note(&self, confirmed: Option<Now>) -> Note {
         let at = Position::of(&self.member.view());
-        let now = (self.member.now(), self.started.elapsed());
-        self.timeline.borrow_mut().note(at, now, confirmed)
+        self.timeline.borrow_mut().note(at, self.now(), confirmed)
+    }
+
+    fn now(&self) -> Now {
+        (self.member.now(), self.started.elapsed())
     }
 
     async fn until(&self, holds: impl Fn() -> bool) {

@@ -2,11 +2,13 @@
 //!
 //! Each leader begins with a snapshot, because it cannot know whether the stored ones are whole, or have its key.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::tenure::Tenure;
 use super::{Content, Member, Step, Writer};
@@ -20,6 +22,9 @@ const BACKOFF: Duration = Duration::from_secs(10);
 /// The longest backoff, unless snapshots are due more often.
 const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
 
+/// Interval of the check that the newest snapshot is still there.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+
 impl<M: Member, S: Store> Writer<'_, M, S> {
     /// Returns only if the history is no longer this cluster's own.
     pub(super) async fn snapshots(&self, tenure: &Tenure, found: History) {
@@ -30,15 +35,20 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
         let mut backoff = BACKOFF;
         loop {
             let due = Instant::now() + self.schedule.every;
-            let is_written = self.judge(Step::Snapshot, self.snapshot(tenure).await).is_some();
+            let written = self.judge(Step::Snapshot, self.snapshot(tenure).await);
             match self.judge(Step::Cleanup, self.clean_up(tenure).await) {
                 Some(false) => return,
                 None if active(Mutant::CleanupStopsJournal) => tenure.starts.borrow_mut().clear(),
                 _ => {}
             }
-            if is_written {
+            if let Some(mark) = written {
                 backoff = BACKOFF;
-                let _or_due = timeout_at(due, self.until(|| tenure.tip().is_none())).await;
+                tokio::select! {
+                    biased;
+                    () = sleep_until(due) => {}
+                    () = self.until(|| tenure.tip().is_none()) => {}
+                    () = self.until_lost(tenure, &mark) => {}
+                }
             } else {
                 sleep(backoff.min(self.schedule.every)).await;
                 backoff = BACKOFF_MAX.min(backoff * 2);
@@ -46,7 +56,22 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
         }
     }
 
-    async fn snapshot(&self, tenure: &Tenure) -> anyhow::Result<()> {
+    /// Returns once this file has disappeared, as after a lost mount or a wrong lifecycle rule.
+    async fn until_lost(&self, tenure: &Tenure, mark: &str) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let found = self.repository.store.get(mark, 0).await;
+            if found.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                tenure.checked.take();
+                tenure.roster.take();
+                self.judge::<()>(Step::Snapshot, Err(anyhow!("{mark} has disappeared")));
+                return;
+            }
+        }
+    }
+
+    /// Returns the path of the mark that says that the snapshot was checked.
+    async fn snapshot(&self, tenure: &Tenure) -> anyhow::Result<String> {
         self.write_roster(tenure).await?;
         let (at, content) = self.member.snapshot().await?;
         // Not earlier, or the snapshot would have writes from after its time.
@@ -60,7 +85,10 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
         }
         let path = tenure.directory.path(&Name::Snapshot(point));
         if let Err(error) = self.store_checked(&path, content).await {
-            tenure.starts.borrow_mut().retain(|start| *start != point);
+            // It may have been stored nevertheless, so a journal that begins at it goes on.
+            if tenure.tip() != Some(point) {
+                tenure.starts.borrow_mut().retain(|start| *start != point);
+            }
             return Err(error);
         }
         tenure.checked.set(Some(at.index));
@@ -72,7 +100,8 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             }
         });
         tracing::info!(name = path, "wrote and checked a backup");
-        self.repository.mark(&tenure.directory.path(&Name::Checked(point))).await
+        let mark = tenure.directory.path(&Name::Checked(point));
+        self.repository.mark(&mark).await.map(|()| mark)
     }
 
     async fn store_checked(&self, path: &str, content: Content) -> anyhow::Result<()> {

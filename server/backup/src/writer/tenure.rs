@@ -6,16 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use bytes::Bytes;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
 use tokio::time::{Instant, sleep};
 
 use super::{Member, Step, Writer};
 use crate::plan::{Directory, History, Name, Point, Position, Roster, owner};
+use crate::repository::ReadError;
 use crate::store::Store;
+use crate::{entries, part};
 
 /// Backoff after a failed attempt to find the history.
 const BACKOFF: Duration = Duration::from_secs(5);
+
+/// The newest parts of a history that a leader compares with its log, unless they are too large for its memory.
+const PARTS_COMPARED: usize = 3;
+const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
 /// A leader's progress in its history.
 pub(super) struct Tenure {
@@ -53,7 +60,12 @@ impl Tenure {
 
     /// See [`Point::uptime`].
     pub(super) fn uptime(&self) -> Duration {
-        self.began.0 + self.began.1.elapsed()
+        self.uptime_at(Instant::now())
+    }
+
+    /// The same at an earlier instant.
+    pub(super) fn uptime_at(&self, instant: Instant) -> Duration {
+        self.began.0 + instant.saturating_duration_since(self.began.1)
     }
 
     /// The point at which the journal continues.
@@ -144,6 +156,9 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
 
     /// The history that this cluster wrote last.
     async fn own(&self, histories: &[History]) -> anyhow::Result<Option<History>> {
+        if self.needs_new_history.get() {
+            return Ok(None);
+        }
         let roster = owner::roster(self.member.view().members());
         let mut candidates: Vec<_> =
             histories.iter().filter(|history| owner::is_written_by(history, &roster)).collect();
@@ -161,7 +176,36 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
         let Some(Point { at, .. }) = history.last() else { return Ok(true) };
         let entries = self.member.entries_after(Index(at.index.0.saturating_sub(1))).await?;
         let term = entries.and_then(|entries| Some(entries.first()?.log_id.term));
-        Ok(owner::has_passed(at, Position::of(&self.member.view()), term))
+        if !owner::has_passed(at, Position::of(&self.member.view()), term) {
+            return Ok(false);
+        }
+        // A cluster whose disks were set back uses the same terms again, so only the entries can tell.
+        let parts = history.newest_parts().take(PARTS_COMPARED);
+        for (path, _) in parts.filter(|(_, bytes)| *bytes <= COMPARED_BYTES_MAX) {
+            match self.repository.read_whole(&path).await {
+                Ok(part) if self.differs_from_log(&path, &part).await? => return Ok(false),
+                // It may have another key.
+                Ok(_) | Err(ReadError::Damaged(..)) => {}
+                Err(ReadError::Failed(error)) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether the part has an entry at whose index the log has another one.
+    async fn differs_from_log(&self, path: &str, part: &Bytes) -> anyhow::Result<bool> {
+        let Ok(mut part) = part::Reader::open(path, part.clone()) else { return Ok(false) };
+        let mut logged = Vec::new().into_iter();
+        while let Ok(Some(part::Dated { entry, .. })) = part.next() {
+            if logged.len() == 0 {
+                let before = Index(entry.log_id.index.0.saturating_sub(1));
+                logged = self.member.entries_after(before).await?.unwrap_or_default().into_iter();
+            }
+            if logged.next().is_some_and(|own| entries::as_stored(own) != entry) {
+                return Ok(!active(Mutant::RollbackUnnoticed));
+            }
+        }
+        Ok(false)
     }
 
     /// Stores the cluster's members if they have changed, so that the next leader finds this history.
@@ -171,6 +215,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             let name = Name::Members(tenure.uptime(), roster.clone());
             self.repository.mark(&tenure.directory.path(&name)).await?;
             tenure.roster.replace(Some(roster));
+            self.needs_new_history.set(false);
         }
         Ok(())
     }

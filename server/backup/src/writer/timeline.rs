@@ -15,6 +15,9 @@ const NOTES_MAX: usize = 12_000;
 /// Distance between notes that were thinned out.
 const THINNED: Duration = Duration::from_secs(1);
 
+/// The time of day, and the time since the member's start.
+pub(super) type Now = (SystemTime, Duration);
+
 /// A state that this member had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Note {
@@ -24,7 +27,7 @@ pub(super) struct Note {
     /// The same, as the time since the member's start.
     uptime: Duration,
     /// The state has every write that was acknowledged before this time.
-    pub(super) confirmed: Option<SystemTime>,
+    pub(super) confirmed: Option<Now>,
 }
 
 /// The notes, the oldest first.
@@ -36,8 +39,8 @@ impl Timeline {
     pub(super) fn note(
         &mut self,
         at: Position,
-        (seen, uptime): (SystemTime, Duration),
-        confirmed: Option<SystemTime>,
+        (seen, uptime): Now,
+        confirmed: Option<Now>,
     ) -> Note {
         let last = self.0.back().copied();
         let confirmed = confirmed.or(last.and_then(|last| last.confirmed));
@@ -70,7 +73,7 @@ impl Timeline {
     pub(super) fn of(&self, entry: Index) -> Option<(Note, Option<SystemTime>)> {
         let at = self.0.partition_point(|note| note.at.index < entry);
         let before = at.checked_sub(1).and_then(|before| self.0.get(before)?.confirmed);
-        Some((*self.0.get(at)?, before))
+        Some((*self.0.get(at)?, before.map(|(time, _)| time)))
     }
 
     /// The last entry that the member had at that time since its start.
@@ -96,7 +99,7 @@ mod tests {
             let at =
                 Position { index: Index(index), term: Term(1), revision: Revision(1), hash: 0 };
             let now = (time(index), Duration::from_millis(20 * index));
-            timeline.note(at, now, (index % 50 == 1).then_some(time(index)));
+            timeline.note(at, now, (index % 50 == 1).then_some(now));
         }
         assert!(timeline.0.len() <= NOTES_MAX);
         for index in 2..=count {

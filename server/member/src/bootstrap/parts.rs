@@ -59,6 +59,7 @@ impl Starting {
             own: self.own,
             limits: self.config.limits.clone(),
             topology: self.config.topology,
+            went_on_alone: self.config.force_new_cluster,
             reads,
             leases,
             raft,

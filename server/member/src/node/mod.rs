@@ -115,6 +115,8 @@ pub struct Node {
     pub limits: NodeLimits,
     /// Where this member runs, if it was configured.
     pub topology: Option<Topology>,
+    /// Whether `--force-new-cluster` acted at this start.
+    pub went_on_alone: bool,
     pub(crate) raft: Raft,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) reads: ReadRounds,

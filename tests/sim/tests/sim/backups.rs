@@ -80,6 +80,8 @@ struct World {
     present: usize,
     /// When its first snapshot was complete.
     established: SystemTime,
+    /// Until this time, the journal may not show that a wrong clock was corrected.
+    misdated_until: Option<SystemTime>,
     /// The kinds of faults in this run.
     faults: Vec<Fault>,
     /// The events of this run.
@@ -109,11 +111,12 @@ impl World {
     }
 
     /// Replaces the cluster, and waits until listings show its first backup.
-    async fn begin_line(&mut self, log: &[Committed]) -> Result<()> {
+    async fn begin_line(&mut self, log: &[Committed], writes: usize) -> Result<()> {
         self.lines.iter().for_each(|line| line.kill_all());
         sleep(2 * LISTING_LAG).await;
         self.present = self.lines.len();
         let (line, begun) = (self.add_line(KEPT, log), Instant::now());
+        (0..writes).for_each(|_| line.commit(self.any_write()));
         while line.health.borrow().checked.is_none() {
             ensure!(begun.elapsed() < 10 * KEPT, "there is no first snapshot");
             self.write(&line, Duration::from_secs(1)).await;
@@ -123,14 +126,11 @@ impl World {
         Ok(())
     }
 
-    /// Writes in bursts for this long.
-    async fn write(&mut self, line: &Line, time: Duration) {
-        let end = Instant::now() + time;
-        while Instant::now() < end {
+    fn any_write(&mut self) -> Command {
             let key = format!("k{}", self.rng.random_range(0..5)).into();
             let value =
                 self.rng.random::<u64>().to_string().repeat(self.rng.random_range(1..9)).into();
-            line.commit(match self.rng.random_bool(0.2) {
+            match self.rng.random_bool(0.2) {
                 true => {
                     Command::DeleteRange(DeleteRange { range: KeyRange::Key(key), prev_kv: false })
                 }
@@ -139,7 +139,14 @@ impl World {
                         (LeaseId(0), false, false, false);
                     Command::Put(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
                 }
-            });
+            }
+    }
+
+    /// Writes in bursts for this long.
+    async fn write(&mut self, line: &Line, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            line.commit(self.any_write());
             let most = *[10, 10, 2000, 2000, 2000, 4000].choose(&mut self.rng).expect("not empty");
             sleep(Duration::from_millis(self.rng.random_range(0..most))).await;
         }
@@ -181,18 +188,21 @@ impl World {
                 line.ahead[leader].set(Duration::from_secs(8 * 86_400));
                 self.write(&line, time).await;
                 line.ahead[leader].take();
+                self.misdated_until = Some(self.clock.now() + 2 * EVERY);
             }
             Fault::Rehearsal => {
                 let other = self.add_line(Duration::from_secs(10), &[]);
                 self.write(&other, time).await;
                 other.stop_all().await;
             }
-            Fault::EmptyStart => self.begin_line(&[]).await?,
+            Fault::EmptyStart => self.begin_line(&[], 0).await?,
             Fault::Rollback => {
                 let log = line.log.borrow().clone();
-                // A rollback to a state that the backup has not passed is no other history.
+                line.elect(next);
+                self.write(&line, Duration::from_secs(3)).await;
                 self.stop_healthy().await;
-                self.begin_line(&log[..log.len().max(8) / 2]).await?;
+                // The new line uses the same term, and passes the end of the old one before it can list the store.
+                self.begin_line(&log, 30).await?;
             }
         }
         Ok(())
@@ -207,7 +217,7 @@ impl World {
     }
 
     async fn live(&mut self) -> Result<()> {
-        self.begin_line(&[]).await?;
+        self.begin_line(&[], 0).await?;
         for _ in 0..ROUNDS {
             let (line, time) = (self.line(), self.seconds(20));
             match self.rng.random_bool(0.8) {
@@ -260,7 +270,7 @@ fn run(seed: u64) -> Result<BTreeSet<String>> {
         let (lines, seen, scratch) = (Vec::new(), BTreeSet::new(), tempfile::tempdir()?);
         let established = clock.now();
         let mut world =
-            World { rng, clock, bucket, lines, present: 0, established, faults, seen, scratch };
+            World { rng, clock, bucket, lines, present: 0, established, misdated_until: None, faults, seen, scratch };
         let lived = world.live().await;
         lived.with_context(|| format!("seed {seed} with {:?}", world.faults))?;
         Ok(world.seen)

@@ -93,7 +93,7 @@ impl Line {
             health: RefCell::default(),
             applied: watch::Sender::new(state.applied().index),
             state: RefCell::new(state),
-            term: Cell::new(1000 * access.line as u64 + 1),
+            term: Cell::new(log.last().map_or(1, |last| last.at.term.0)),
             running: RefCell::default(),
             access,
             schedule,
@@ -185,6 +185,10 @@ struct Node {
 impl Member for Node {
     fn cluster(&self) -> ClusterId {
         ClusterId(7)
+    }
+
+    fn went_on_alone(&self) -> bool {
+        false
     }
 
     fn leads(&self) -> bool {

@@ -23,6 +23,10 @@ impl World {
         Repository::new(Access { bucket: self.bucket.clone(), line: usize::MAX }, None)
     }
 
+    async fn spans(&self) -> Result<Vec<kvd_backup::Span>> {
+        Ok(self.repository().histories().await?.into_iter().flat_map(|(_, spans)| spans).collect())
+    }
+
     /// The line that wrote each history.
     fn histories(&self) -> BTreeMap<String, usize> {
         let id = |directory: &str| directory.rsplit('-').next().unwrap_or_default().to_owned();
@@ -53,7 +57,9 @@ impl World {
         };
         let exact = match moment {
             Moment::Revision(revision) => revision..=revision,
-            _ if self.faults.contains(&Fault::ClockAhead) => 0..=i64::MAX,
+            // A clock that is still ahead in the newest part looks like a downtime.
+            _ if self.misdated_until.is_some_and(|until| self.clock.now() < until) => 0..=i64::MAX,
+            Moment::Newest if self.misdated_until.is_some() => 0..=i64::MAX,
             Moment::Time(time) => revision_at(time - DATING)..=revision_at(time + DATING),
             Moment::Newest => revision_at(recovered.time - DATING)..=i64::MAX,
         };
@@ -82,7 +88,7 @@ impl World {
         let (history, line) = (self.history()?, self.line());
         let newest = self.restore(Moment::Newest, Some(&history)).await??;
         ensure!(newest == line.last(), "the backup ends at {newest:?}, before {:?}", line.last());
-        let spans = self.repository().spans().await?;
+        let spans = self.spans().await?;
         if spans.iter().any(|span| span.history != history) {
             let chosen = self.restore(Moment::Newest, None).await?;
             ensure!(chosen.is_err(), "one of several histories was chosen");
@@ -91,7 +97,7 @@ impl World {
         if let Some(gap) = spans.iter().find(is_gap) {
             ensure!(
                 line.purged.get().0 > 0,
-                "the log had all entries, but there is a gap: {gap:?}"
+                "the log had all entries, but there is a gap: {gap:?} in {:#?}", self.bucket.borrow().files.keys()
             );
             ensure!(line.health.borrow().gaps > 0, "the metrics do not show the gap {gap:?}");
             self.count("gaps");
@@ -121,7 +127,7 @@ impl World {
         let own =
             |end| whole.keys().filter(|it| it.contains(&history) && it.ends_with(end)).collect();
         let (snapshots, parts): (Vec<_>, Vec<_>) = (own(".db"), own(".log"));
-        let spans = self.repository().spans().await?;
+        let spans = self.spans().await?;
         let has_gap = spans.iter().any(|span| span.history == history && span.gap_until.is_some());
         if let [.., older, newest] = snapshots[..] {
             let mut flipped = whole[newest].0.to_vec();
