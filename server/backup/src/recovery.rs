@@ -17,7 +17,9 @@ use kvd_offline::SnapshotFile;
 use self::replay::{Hashes, Replay};
 use crate::part;
 use crate::plan::earlier::{self, Chain, Content};
-use crate::plan::{Catalog, Damaged, History, Moment, Recorded as _, Route, Span, describe, owner, shown};
+use crate::plan::{
+    Catalog, Damaged, History, Moment, Recorded as _, Route, Span, describe, owner, shown,
+};
 use crate::repository::{ReadError, Repository};
 use crate::store::Store;
 
@@ -102,7 +104,9 @@ impl<S: Store> Repository<S> {
                 Err(error) => break error,
             };
             match self.replay(&route, hashes.as_ref(), request.scratch).await {
-                Ok(replay) => return Ok(Recovered { damage, others, ..replay.finish(history.id()) }),
+                Ok(replay) => {
+                    return Ok(Recovered { damage, others, ..replay.finish(history.id()) });
+                }
                 Err(ReadError::Damaged(path, reason)) if !active(Mutant::OlderChainUnused) => {
                     damage.push(format!("{path}: {reason:#}"));
                     damaged.insert(path);

@@ -20,9 +20,9 @@ use kvd_core::codec::DecodeError;
 use kvd_core::command::Entry;
 use kvd_core::ids::Revision;
 use kvd_core::outcome::{Fatal, Rejection};
-use kvd_core::snapshot::{Capture, Piece};
 use kvd_core::snapshot::etcd::{Damage, Import, Imported, Release, Replay};
 use kvd_core::snapshot::stream_file::{self, HEAD_BYTES, Head, HeadError};
+use kvd_core::snapshot::{Capture, Piece};
 use kvd_core::view::{Access, KvHash, View};
 use ring::digest;
 
@@ -369,10 +369,12 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
             self.check(false)?;
         }
         match &mut self.format {
-            Format::Database(Some(state)) => match state.held.take().or_else(|| state.replay.as_ref().map(Replay::capture)) {
-                Some(capture) => replayed(&self.source, &state.database, capture, take),
-                None => database::pieces(&self.source, &state.database, take),
-            },
+            Format::Database(Some(state)) => {
+                match state.held.take().or_else(|| state.replay.as_ref().map(Replay::capture)) {
+                    Some(capture) => replayed(&self.source, &state.database, capture, take),
+                    None => database::pieces(&self.source, &state.database, take),
+                }
+            }
             Format::Database(None) => Err(FileError::Foreign.into()),
             Format::Stream(head) => stream::pieces(&self.source, *head, take),
         }

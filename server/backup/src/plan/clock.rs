@@ -57,7 +57,9 @@ pub(super) fn find(mut points: Vec<Point>, time: SystemTime) -> anyhow::Result<F
     match pairs.filter(|(before, after)| (before.time..=after.time).contains(&time)).last() {
         Some((before, after)) => Ok(Found { before, after, misdated }),
         None if time < first.time => bail!("the backup begins after that time"),
-        None if active(Mutant::TimeBeyondEndAccepted) => Ok(Found { before: last, after: last, misdated }),
+        None if active(Mutant::TimeBeyondEndAccepted) => {
+            Ok(Found { before: last, after: last, misdated })
+        }
         None => bail!("the backup ends at {}, before that time", shown(last.time)),
     }
 }
@@ -78,7 +80,8 @@ fn excursion(points: &[Point], set_back: usize) -> Option<(usize, usize)> {
     let (one, other) = (&points[set_back - 1], &points[set_back]);
     let ahead = points[..set_back].iter().rposition(|point| !is_set_back(point, other));
     let behind = points[set_back..].iter().position(|point| !is_set_back(one, point));
-    let (ahead, behind) = (ahead.map(|at| (at, set_back)), behind.map(|at| (set_back - 1, set_back + at)));
+    let (ahead, behind) =
+        (ahead.map(|at| (at, set_back)), behind.map(|at| (set_back - 1, set_back + at)));
     // A long downtime can look like the other side of an excursion, so the shorter period is the likelier one.
     ahead.into_iter().chain(behind).min_by_key(|(from, to)| {
         points[*to].time.duration_since(points[*from].time).unwrap_or_default()

@@ -147,7 +147,9 @@ impl Line {
 
     /// Whether the same cluster went on to write that history after an upgrade.
     pub(crate) fn leads_to(&self, history: &History) -> bool {
-        let is_shared = |(_, first): &(_, Roster)| self.roster.is_empty() || owner::has_half(&self.roster, first);
+        let is_shared = |(_, first): &(_, Roster)| {
+            self.roster.is_empty() || owner::has_half(&self.roster, first)
+        };
         if !history.rosters.first().is_none_or(is_shared) {
             return false;
         }
@@ -229,8 +231,8 @@ impl Recorded for Line {
                 .revision;
         }
         let first = self.chains[..=last].iter().rposition(|it| !damaged.contains(&it.snapshot()));
-        let route =
-            first.and_then(|first| route_through(&self.chains[first..=last], moment, least_revision));
+        let route = first
+            .and_then(|first| route_through(&self.chains[first..=last], moment, least_revision));
         let route = route.context("no usable snapshot is from before that moment")?;
         ensure!(!route.parts.iter().any(|part| damaged.contains(part)), "the journal has a gap");
         Ok(route)

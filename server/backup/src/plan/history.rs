@@ -248,7 +248,8 @@ impl Recorded for History {
             end.at.revision,
             shown(end.time)
         );
-        let (least_index, misdated) = found.map(|it| (it.before.at.index, it.misdated)).unwrap_or_default();
+        let (least_index, misdated) =
+            found.map(|it| (it.before.at.index, it.misdated)).unwrap_or_default();
         Ok(Route { least_index, misdated, ..self.route_of(from, &parts, moment, goal.time) })
     }
 

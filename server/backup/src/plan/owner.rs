@@ -24,8 +24,7 @@ pub(crate) fn roster(members: &Members) -> Roster {
 /// Whether the cluster has at least half of the members that last wrote this history. Members are replaced one at a
 /// time, but a member that goes on alone begins a new history.
 pub(crate) fn is_written_by(history: &History, own: &Roster) -> bool {
-    active(Mutant::HistoryByClusterId)
-        || history.roster().is_some_and(|last| has_half(last, own))
+    active(Mutant::HistoryByClusterId) || history.roster().is_some_and(|last| has_half(last, own))
 }
 
 pub(super) fn has_half(earlier: &Roster, later: &Roster) -> bool {

@@ -116,7 +116,8 @@ fn a_clock_that_was_wrong_for_a_while_spoils_only_that_while() {
 
 #[test]
 fn the_mark_of_a_lost_snapshot_shows_a_gap() {
-    let catalog = catalog(&[], &[], &[Name::Snapshot(point(1, 0, 0)), Name::Checked(point(9, 90, 90))]);
+    let catalog =
+        catalog(&[], &[], &[Name::Snapshot(point(1, 0, 0)), Name::Checked(point(9, 90, 90))]);
     assert!(refusal(&catalog, Moment::Newest).contains("the journal has a gap"));
 }
 

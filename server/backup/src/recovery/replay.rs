@@ -66,7 +66,8 @@ impl<'a> Replay<'a> {
     /// Whether further entries would be after the route's moment.
     pub(super) fn has_arrived(&self) -> bool {
         let revision = self.view.revision().0;
-        self.held.is_some() || matches!(self.route.until, Moment::Revision(wanted) if revision >= wanted)
+        self.held.is_some()
+            || matches!(self.route.until, Moment::Revision(wanted) if revision >= wanted)
     }
 
     /// Applies the entries of a part that the state lacks. It holds the state of the route's moment and goes on, because
@@ -188,6 +189,14 @@ impl<'a> Replay<'a> {
             Moment::Time(time) => time,
         };
         let (revision, hashes) = (self.revision().0, self.matched);
-        Recovered { state: self.state, history, revision, time, hashes, damage: Vec::new(), others: Vec::new() }
+        Recovered {
+            state: self.state,
+            history,
+            revision,
+            time,
+            hashes,
+            damage: Vec::new(),
+            others: Vec::new(),
+        }
     }
 }

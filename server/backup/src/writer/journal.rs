@@ -69,7 +69,9 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             }
         }
         if is_confirmed && tenure.is_restorable() {
-            self.update(|health, since| (health.reaches, *since) = (newest.confirmed.map(|(time, _)| time), asked));
+            self.update(|health, since| {
+                (health.reaches, *since) = (newest.confirmed.map(|(time, _)| time), asked)
+            });
         }
         Ok(())
     }

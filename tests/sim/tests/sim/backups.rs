@@ -127,19 +127,16 @@ impl World {
     }
 
     fn any_write(&mut self) -> Command {
-            let key = format!("k{}", self.rng.random_range(0..5)).into();
-            let value =
-                self.rng.random::<u64>().to_string().repeat(self.rng.random_range(1..9)).into();
-            match self.rng.random_bool(0.2) {
-                true => {
-                    Command::DeleteRange(DeleteRange { range: KeyRange::Key(key), prev_kv: false })
-                }
-                false => {
-                    let (lease, prev_kv, ignore_value, ignore_lease) =
-                        (LeaseId(0), false, false, false);
-                    Command::Put(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
-                }
+        let key = format!("k{}", self.rng.random_range(0..5)).into();
+        let value = self.rng.random::<u64>().to_string().repeat(self.rng.random_range(1..9)).into();
+        match self.rng.random_bool(0.2) {
+            true => Command::DeleteRange(DeleteRange { range: KeyRange::Key(key), prev_kv: false }),
+            false => {
+                let (lease, prev_kv, ignore_value, ignore_lease) =
+                    (LeaseId(0), false, false, false);
+                Command::Put(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
             }
+        }
     }
 
     /// Writes in bursts for this long.
@@ -196,24 +193,22 @@ impl World {
                 other.stop_all().await;
             }
             Fault::EmptyStart => self.begin_line(&[], 0).await?,
-            Fault::Rollback => {
-                let log = line.log.borrow().clone();
-                line.elect(next);
-                self.write(&line, Duration::from_secs(3)).await;
-                self.stop_healthy().await;
-                // The new line uses the same term, and passes the end of the old one before it can list the store.
-                self.begin_line(&log, 30).await?;
-            }
+            Fault::Rollback => self.roll_back(next).await?,
         }
         Ok(())
     }
 
-    /// Stops the cluster once the backup has all of its history.
-    async fn stop_healthy(&mut self) {
+    /// Loses the last term. The new line uses that term again, and passes the end of the old one before its first listing.
+    async fn roll_back(&mut self, leader: usize) -> Result<()> {
+        // Only entries in the journal can show the difference, so they must not fall into a gap.
         let was_flaky = std::mem::take(&mut self.bucket.borrow_mut().is_flaky);
         sleep(2 * EVERY).await;
-        self.line().stop_all().await;
+        let (line, log) = (self.line(), self.line().log.borrow().clone());
+        line.elect(leader);
+        self.write(&line, Duration::from_secs(5)).await;
+        line.stop_all().await;
         self.bucket.borrow_mut().is_flaky = was_flaky;
+        self.begin_line(&log, 30).await
     }
 
     async fn live(&mut self) -> Result<()> {
@@ -244,7 +239,7 @@ impl World {
     fn check_store(&mut self, healed: Instant) -> Result<()> {
         let bucket = Rc::clone(&self.bucket);
         let bucket = bucket.borrow();
-        ensure!(bucket.trespasses.is_empty(), "{:#?}", bucket.trespasses);
+        ensure!(bucket.trespasses.is_empty(), "{:?}", bucket.trespasses.first());
         // Nobody cleans up after a history that has ended.
         let is_left = |(chunks, begun): &(Vec<_>, Instant)| *begun < healed && !chunks.is_empty();
         let is_left = self.lines.len() == 1 && bucket.uploads.values().any(is_left);
@@ -269,8 +264,18 @@ fn run(seed: u64) -> Result<BTreeSet<String>> {
         let clock = Clock(Instant::now());
         let (lines, seen, scratch) = (Vec::new(), BTreeSet::new(), tempfile::tempdir()?);
         let established = clock.now();
-        let mut world =
-            World { rng, clock, bucket, lines, present: 0, established, misdated_until: None, faults, seen, scratch };
+        let mut world = World {
+            rng,
+            clock,
+            bucket,
+            lines,
+            present: 0,
+            established,
+            misdated_until: None,
+            faults,
+            seen,
+            scratch,
+        };
         let lived = world.live().await;
         lived.with_context(|| format!("seed {seed} with {:?}", world.faults))?;
         Ok(world.seen)

@@ -97,7 +97,8 @@ impl World {
         if let Some(gap) = spans.iter().find(is_gap) {
             ensure!(
                 line.purged.get().0 > 0,
-                "the log had all entries, but there is a gap: {gap:?} in {:#?}", self.bucket.borrow().files.keys()
+                "the log had all entries, but there is a gap: {gap:?} in {:#?}",
+                self.bucket.borrow().files.keys()
             );
             ensure!(line.health.borrow().gaps > 0, "the metrics do not show the gap {gap:?}");
             self.count("gaps");
