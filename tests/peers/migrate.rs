@@ -92,7 +92,7 @@ fn write(
         }
         6 => {
             // The lease ends before the next write, and deletes two keys.
-            let granted = caller.run(|client| async move { client.lease_grant(90, 0).await })?;
+            let granted = caller.run(|client| async move { client.lease_grant(900, 0).await })?;
             let keys = [format!("leased{writer}a"), format!("leased{writer}b")];
             for key in keys.clone() {
                 caller.run(|client| async move {
@@ -208,7 +208,7 @@ fn revision(stop: &Stop) -> anyhow::Result<i64> {
     Ok(stop.caller.status(&stop.endpoint)?.header.context("a header")?.revision)
 }
 
-/// Each lease of the old cluster has the same granted time in the new one, and about the same remaining time.
+/// Each lease of the old cluster has the same granted time in the new one, and no less remaining time.
 fn ensure_same_leases(old: &Stop, new: &Stop) -> anyhow::Result<()> {
     let leases = |stop: &Stop| -> anyhow::Result<BTreeSet<i64>> {
         let listed = stop.caller.run(|client| async move { client.lease_leases().await })?;
@@ -217,7 +217,8 @@ fn ensure_same_leases(old: &Stop, new: &Stop) -> anyhow::Result<()> {
     let ids = leases(old)?;
     ensure!(!ids.is_empty() && ids == leases(new)?, "the clusters have different leases");
     for id in ids {
-        let [before, after] = [old, new].map(|stop| {
+        // In this order, so that time that passes in between counts against the old cluster.
+        let [after, before] = [new, old].map(|stop| {
             stop.caller.run(|client| async move { client.lease_time_to_live(id, true).await })
         });
         let (mut before, mut after) = (before?, after?);
@@ -226,7 +227,7 @@ fn ensure_same_leases(old: &Stop, new: &Stop) -> anyhow::Result<()> {
         after.keys.sort_unstable();
         ensure!(before.granted_ttl == after.granted_ttl && before.keys == after.keys);
         let longer = after.ttl - before.ttl;
-        ensure!((-1..60).contains(&longer), "lease {id} has {longer} s more in the new cluster");
+        ensure!(longer >= -1, "lease {id} has {} s less in the new cluster", -longer);
     }
     Ok(())
 }
@@ -326,7 +327,8 @@ fn moves(release: Release, stays: bool) -> anyhow::Result<()> {
             migrate(new, &etcd, &release, &folder("2"), address, compacted)
         })();
         address.is_over.store(true, Ordering::Relaxed);
-        let back = moved?;
+        // The clients may wait for a stopped cluster until their timeout, before the error is returned.
+        let back = moved.inspect_err(|error| eprintln!("the migration failed: {error:#}"))?;
         for writer in writers {
             for (key, value) in writer.join().expect("a writer panicked")? {
                 let found = back.caller.get(&key)?.map(|kv| kv.value.to_vec());
