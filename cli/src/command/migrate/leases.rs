@@ -1,7 +1,7 @@
 //! Gives the new cluster the old one's leases, and keeps them alive there until the old cluster has ended them.
 //!
 //! A lease that ends too early in the new cluster would delete keys in a revision that the old one does not have. kvd
-//! prevents that while it has the [hold](super::hold). For other servers, a lease is renewed whenever little time is left,
+//! prevents that while it has the [hold]. For other servers, a lease is renewed whenever little time is left,
 //! by a loop that never waits for the old cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

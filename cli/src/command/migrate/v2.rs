@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of keys that are named.
 const NAMED_MAX: usize = 5;
 
-/// What is known about the old cluster's v2 store.
+/// The known content of the old cluster's v2 store.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum V2 {
     /// It is empty, or the server has none.
