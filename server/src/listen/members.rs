@@ -11,7 +11,7 @@ use http::StatusCode;
 use kvd_config::{Scheme, Url};
 use kvd_core::ids::{ClusterId, MemberId};
 use kvd_member::Dialer;
-use kvd_member::bootstrap::members_now;
+use kvd_member::lifecycle::members_now;
 use kvd_member::node::peer_side::PeerSide;
 use kvd_tls::{Cause, Certificate, Refusal};
 use tokio::time::Instant;

@@ -13,7 +13,7 @@ use kvd_config::{ClusterState, Config};
 use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 use kvd_core::member_id;
 use kvd_member::Dialer;
-use kvd_member::bootstrap::{self, Joined};
+use kvd_member::lifecycle::{self, Joined};
 use kvd_storage::datadir::{DataDir, FoundLog, Identity};
 
 use super::random_number;
@@ -40,7 +40,7 @@ pub(super) async fn identity(
     let Joined { cluster_id, member_id, members } = match config.initial_cluster_state {
         ClusterState::New => found(config, dialer).await?,
         ClusterState::Existing => {
-            bootstrap::join(dialer, &config.initial_cluster, config.listed_peer_urls()).await?
+            lifecycle::join(dialer, &config.initial_cluster, config.listed_peer_urls()).await?
         }
     };
     match data_dir.identity() {
@@ -68,7 +68,7 @@ fn was_used(data_dir: &DataDir, log: &Path, member: MemberId) -> anyhow::Result<
     Ok(match data_dir.find_log(log)? {
         FoundLog::Nothing => false,
         FoundLog::NotOurs => true,
-        FoundLog::Own(_held) => bootstrap::took_part(data_dir.disk(), log, SEGMENT_BYTES, member)?,
+        FoundLog::Own(_held) => lifecycle::took_part(data_dir.disk(), log, SEGMENT_BYTES, member)?,
     })
 }
 
@@ -87,7 +87,7 @@ async fn members_of(config: &Config, cluster: ClusterId, dialer: &Dialer) -> Mem
             founders
         }
         ClusterState::Existing => {
-            let known = bootstrap::members_now(dialer, &config.initial_cluster, cluster).await;
+            let known = lifecycle::members_now(dialer, &config.initial_cluster, cluster).await;
             known.unwrap_or(founders)
         }
     }
@@ -99,7 +99,7 @@ async fn found(config: &Config, dialer: &Dialer) -> anyhow::Result<Joined> {
     let members = founders(config);
     let cluster_id = member_id::cluster(members.keys());
     let own = config.listed_peer_urls();
-    bootstrap::ensure_not_founded(dialer, &config.initial_cluster, own, cluster_id).await?;
+    lifecycle::ensure_not_founded(dialer, &config.initial_cluster, own, cluster_id).await?;
     let member_id = member_id::founding_member(own, &config.initial_cluster_token);
     Ok(Joined { cluster_id, member_id, members })
 }

@@ -21,7 +21,7 @@ use kvd_member::net::Tcp;
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::give_way;
-use kvd_member::{Dialer, bootstrap};
+use kvd_member::{Dialer, lifecycle};
 use kvd_storage::datadir::call_off_start;
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
@@ -260,7 +260,7 @@ async fn member(
         let mut known = vec![(member.member_id, member.peer_urls.clone())];
         known.extend(member.founders.clone().into_iter().chain(state.membership().1.nodes.clone()));
         let (cluster, id) = (member.cluster_id, member.member_id);
-        let starting = bootstrap::open(member, world)?;
+        let starting = lifecycle::open(member, world)?;
         let side = Arc::clone(&starting.peer_side);
         let router = service::peer_router(Arc::clone(&side));
         let router = router.merge(adopted.router(Arc::clone(&side), id));

@@ -11,7 +11,7 @@ mod recovery;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use kvd_core::ids::{Index, MemberId};
-use kvd_member::bootstrap::Joined;
+use kvd_member::lifecycle::Joined;
 use kvd_member::node::Node;
 use kvd_member::stores::Stores;
 use kvd_member::stores::mem::MemStores;

@@ -46,7 +46,7 @@ impl MemStores {
         Self::of(MemStore::new(), Some(reason.to_owned()), self.noted().clone())
     }
 
-    /// Why the existing checkpoints cannot be used, if so: for [`World::broken`](crate::bootstrap::World).
+    /// Why the existing checkpoints cannot be used, if so: for [`World::broken`](crate::lifecycle::World).
     #[must_use]
     pub fn broken(&self) -> Option<String> {
         self.broken.clone()

@@ -12,8 +12,8 @@ use kvd_core::ids::{ClusterId, Incarnation};
 use kvd_core::members::Rules;
 use kvd_core::state::{Options as StateOptions, State as StoredState};
 use kvd_member::Dialer;
-use kvd_member::bootstrap::{self, Joined, MemberConfig, World};
 use kvd_member::fatal::FatalSignal;
+use kvd_member::lifecycle::{self, Joined, MemberConfig, World};
 use kvd_member::node::{Node, NodeLimits};
 use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::Threads;
@@ -101,7 +101,7 @@ impl Machine {
         let (world, seed) = self.world(fatal, shutdown).map_err(|e| text(&e))?;
         let state = StoredState::open(world.stores.live(), StateOptions::DEFAULT);
         let state = state.map_err(|e| text(&e))?;
-        let starting = bootstrap::open(config, world).map_err(|e| text(&e))?;
+        let starting = lifecycle::open(config, world).map_err(|e| text(&e))?;
         self.state().log = Some(starting.log());
         let router = service::peer_router(Arc::clone(&starting.peer_side));
         let limits = ConnectionLimits::of_peers();
@@ -156,12 +156,12 @@ impl Machine {
         let named: BTreeMap<_, _> = named.collect();
         let known = self.state().joined.clone();
         if let Some(joined) = known {
-            let members = bootstrap::members_now(&dialer, &named, CLUSTER).await;
+            let members = lifecycle::members_now(&dialer, &named, CLUSTER).await;
             return Joined { members: members.unwrap_or(joined.members), ..joined };
         }
         loop {
             // The nemesis restarts it until it was added.
-            if let Ok(joined) = bootstrap::join(&dialer, &named, &self.peer_url(self.index)).await {
+            if let Ok(joined) = lifecycle::join(&dialer, &named, &self.peer_url(self.index)).await {
                 self.state().joined = Some(joined.clone());
                 return joined;
             }
