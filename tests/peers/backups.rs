@@ -32,6 +32,8 @@ struct Faults {
     /// The second chunk of a snapshot never arrives.
     holds_upload: AtomicBool,
     is_holding: AtomicBool,
+    /// The store has got the mark of a snapshot that was read back.
+    has_checked: AtomicBool,
 }
 
 /// Passes one request on.
@@ -55,6 +57,9 @@ fn relay(client: &TcpStream, store: SocketAddr, faults: &Faults) -> Result<()> {
     std::io::copy(&mut reader.take(length.unwrap_or("0").parse()?), &mut store)?;
     let mut response = Vec::new();
     store.take(RESPONSE_BYTES).read_to_end(&mut response)?;
+    if line.starts_with("PUT") && line.contains("/checked HTTP") {
+        faults.has_checked.store(true, Relaxed);
+    }
     let is_part = line.starts_with("PUT") && line.contains(".log HTTP");
     let is_lost = is_part && faults.loses_response.swap(false, Relaxed);
     Ok(writer.write_all(if is_lost { DENIED } else { &response })?)
@@ -127,8 +132,10 @@ fn a_bad_object_store_keeps_exact_backups() -> Result<()> {
     };
     ensure!(unfinished()? > 0);
 
+    // Only a snapshot that was read back replaces the first one, and the list also shows those that were not.
+    faults.has_checked.store(false, Relaxed);
     cluster.member(0).restart()?;
-    backups.wait_for(2)?;
+    wait::until("the second snapshot is checked", || Ok(faults.has_checked.load(Relaxed)))?;
     let cleanup = "kvd_backup_failing{step=\"cleanup\"}";
     wait::until("the metrics tell", || Ok(metric(&endpoint, cleanup)? == Some(1)))?;
     caller.put("key", "second")?;
