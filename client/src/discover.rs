@@ -1,32 +1,32 @@
-//! Looks up endpoints in DNS, or by asking the cluster for its members.
-//!
-//! If a lookup fails, the known endpoints stay: an old list is better than none.
+//! Looks up endpoints in DNS.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::RData;
-use kvd_proto::etcdserverpb::Member;
-use rand::RngExt;
-use rand::rngs::StdRng;
-use tokio::time::sleep;
 
-use crate::balance::{Address, Balance, Place};
-use crate::client::Client;
+use crate::balance::{Address, Place};
 use crate::error::Error;
 use crate::options::{Discovery, Options};
 #[cfg(feature = "tls")]
 use crate::tls::Tls;
 
-/// Pause before a failed lookup is repeated.
-const RETRY: Duration = Duration::from_secs(1);
 /// Limit on endpoints. Clusters have fewer members, and more addresses of one name would not help.
-const ENDPOINTS_MAX: usize = 64;
+pub(crate) const ENDPOINTS_MAX: usize = 64;
+
+impl Options {
+    /// Looks up the endpoints once, and uses these from then on.
+    pub async fn discovered(self) -> Result<Self, Error> {
+        if self.discovery == Discovery::Fixed || self.discovery == Discovery::Members {
+            return Ok(self);
+        }
+        let endpoints = first(&self).await?;
+        Ok(Self { endpoints, discovery: Discovery::Fixed, ..expect_names(self) })
+    }
+}
 
 /// The initial endpoints.
 pub(crate) async fn first(options: &Options) -> Result<Vec<String>, Error> {
@@ -53,34 +53,7 @@ pub(crate) fn expect_names(options: Options) -> Options {
     options
 }
 
-/// Repeats the lookup for as long as the client exists.
-pub(crate) fn keep_looking(balance: &Arc<Balance>, options: &Options) {
-    if options.discovery != Discovery::Fixed {
-        tokio::spawn(look(Arc::downgrade(balance), options.clone()));
-    }
-}
-
-async fn look(balance: Weak<Balance>, options: Options) {
-    let mut random: StdRng = rand::make_rng();
-    let mut pause = Duration::ZERO;
-    loop {
-        sleep(pause).await;
-        let Some(balance) = balance.upgrade() else { return };
-        let found = match options.discovery {
-            Discovery::Members => members(&balance, &options).await,
-            _ => in_dns(&options).await,
-        };
-        let taken = found.and_then(|names| balance.replace(&names));
-        if let Err(error) = &taken {
-            tracing::warn!(%error, "no endpoints were found; keeping the old ones");
-        }
-        let period = if taken.is_ok() { options.discovery_interval } else { RETRY };
-        // Random, so that clients that started together do not ask at the same time.
-        pause = period.mul_f64(random.random_range(0.8..1.2));
-    }
-}
-
-async fn in_dns(options: &Options) -> Result<Vec<String>, Error> {
+pub(crate) async fn in_dns(options: &Options) -> Result<Vec<String>, Error> {
     let resolver = resolver(options).map_err(|error| unresolved("the system", error))?;
     let mut found = BTreeSet::new();
     match &options.discovery {
@@ -128,32 +101,6 @@ async fn in_dns(options: &Options) -> Result<Vec<String>, Error> {
         return Err(Error::NoEndpoints);
     }
     Ok(found.into_iter().take(ENDPOINTS_MAX).collect())
-}
-
-/// The client addresses of the voting members. If no member answers, returns the configured endpoints.
-async fn members(balance: &Arc<Balance>, options: &Options) -> Result<Vec<String>, Error> {
-    let client = Client::of(Arc::clone(balance), options.clone());
-    match client.member_list().await {
-        Ok(list) => Ok(client_urls(list.members, options)),
-        Err(Error::Unavailable { .. }) => Ok(options.endpoints.clone()),
-        Err(error) => Err(error),
-    }
-}
-
-fn client_urls(members: Vec<Member>, options: &Options) -> Vec<String> {
-    let voters = members.into_iter().filter(|member| !member.is_learner);
-    // One URL for each member: more would count a member twice.
-    let urls = voters.filter_map(|member| {
-        member.client_ur_ls.into_iter().find(|url| can_be_reached(url, options))
-    });
-    urls.take(ENDPOINTS_MAX).collect()
-}
-
-/// Whether the URL names a specific address, not the wildcard address.
-fn can_be_reached(url: &str, options: &Options) -> bool {
-    Address::parse(url, options).is_ok_and(|address| {
-        address.host().parse::<IpAddr>().map_or(true, |address| !address.is_unspecified())
-    })
 }
 
 fn resolver(options: &Options) -> Result<TokioResolver, hickory_resolver::net::NetError> {

@@ -43,7 +43,6 @@
 //!   [`Client::within`]: a client restricted to a key prefix.
 //! - [`concurrency`]: locks, elections and related primitives.
 
-mod attempts;
 mod balance;
 mod cache;
 mod client;
@@ -51,9 +50,8 @@ pub mod concurrency;
 mod discover;
 mod error;
 mod etcd_error;
-mod login;
+mod hub;
 mod namespace;
-mod once;
 mod options;
 mod pages;
 mod prefix;
@@ -73,12 +71,12 @@ pub use crate::cache::{Cache, Change};
 pub use crate::client::Client;
 pub use crate::error::Error;
 pub use crate::etcd_error::EtcdError;
-pub use crate::login::Credentials;
-pub use crate::options::{Discovery, Options};
+pub use crate::hub::{Update, WatchEnd};
+pub use crate::options::{Credentials, Discovery, Options};
 pub use crate::pages::Pages;
 pub use crate::range_end::{FROM_KEY, prefix_end, prefix_range};
 pub use crate::rpc::{Leaders, LeaseKeeper, RangeStream, SnapshotStream};
 #[cfg(feature = "tls")]
 pub use crate::tls::Tls;
 pub use crate::txn::{Committed, Compare, CompareNumber, CompareValue, Op, Txn};
-pub use crate::watch::{Update, Watch, WatchAnswer, WatchEnd, WatchStream};
+pub use crate::watch::{Watch, WatchAnswer, WatchStream};

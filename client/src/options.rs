@@ -1,11 +1,9 @@
 //! The client's options.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::discover;
-use crate::error::Error;
-use crate::login::Credentials;
 #[cfg(feature = "tls")]
 use crate::tls::Tls;
 
@@ -124,15 +122,6 @@ impl Options {
         Self { discovery, ..self }
     }
 
-    /// Looks up the endpoints once, and uses these from then on.
-    pub async fn discovered(self) -> Result<Self, Error> {
-        if self.discovery == Discovery::Fixed || self.discovery == Discovery::Members {
-            return Ok(self);
-        }
-        let endpoints = discover::first(&self).await?;
-        Ok(Self { endpoints, discovery: Discovery::Fixed, ..discover::expect_names(self) })
-    }
-
     /// Sets the interval between endpoint lookups. Default: 30 s.
     #[must_use]
     pub fn discovery_interval(self, discovery_interval: Duration) -> Self {
@@ -210,4 +199,29 @@ pub enum Discovery {
     /// The client addresses that the members advertise. The given endpoints are used until a member has answered, and
     /// again when no member answers.
     Members,
+}
+
+/// How a client proves who it is, besides its certificate.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Credentials {
+    /// A user's name and password.
+    Password {
+        /// The name.
+        user: String,
+        /// The password.
+        password: String,
+    },
+    /// A token that another program has issued.
+    Token(String),
+}
+
+/// Leaves out passwords and tokens.
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Password { user, .. } => write!(f, "Password({user:?})"),
+            Self::Token(_) => f.write_str("Token"),
+        }
+    }
 }

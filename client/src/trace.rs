@@ -4,22 +4,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvd_proto::members::members_client::MembersClient;
 use kvd_proto::members::{RevisionAtReply, RevisionAtRequest, StepsReply, StepsRequest};
-use tonic::Request;
-use tonic::metadata::AsciiMetadataValue;
 
-use crate::attempts::Call;
-use crate::client::Client;
+use crate::client::{Call, Client};
 use crate::error::Error;
-
-/// Adds a trace to a request, by W3C Trace Context. kvd's members then remember the steps that they take for it.
-pub(crate) fn mark<T>(trace_id: u128, request: &mut Request<T>) {
-    // The client records no span of its own, so any number but zero will do.
-    let parent = format!("00-{trace_id:032x}-{:016x}-01", 1);
-    if let Ok(parent) = AsciiMetadataValue::try_from(parent) {
-        request.metadata_mut().insert("traceparent", parent);
-        request.metadata_mut().insert("tracestate", AsciiMetadataValue::from_static("kvd=steps"));
-    }
-}
 
 impl Client {
     /// Returns how long a member took for each step of the requests with this trace ([`Client::traced`]). Use

@@ -15,8 +15,7 @@ use kvd_proto::etcdserverpb::{
 };
 
 use super::unary;
-use crate::attempts::{ANSWER_BYTES_MAX, Call};
-use crate::client::Client;
+use crate::client::{ANSWER_BYTES_MAX, Call, Client};
 use crate::error::Error;
 
 unary! { AuthClient:

@@ -10,8 +10,7 @@ use kvd_proto::members::members_client::MembersClient;
 use kvd_proto::members::{MemberAddForRequest, ProgressReply, ProgressRequest};
 
 use super::unary;
-use crate::attempts::{ANSWER_BYTES_MAX, Call};
-use crate::client::Client;
+use crate::client::{ANSWER_BYTES_MAX, Call, Client};
 use crate::error::Error;
 
 unary! { ClusterClient:

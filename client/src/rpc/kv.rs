@@ -10,9 +10,8 @@ use kvd_proto::mvccpb::KeyValue;
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
-use crate::attempts::{ANSWER_BYTES_MAX, Call};
 use crate::balance::Route;
-use crate::client::Client;
+use crate::client::{ANSWER_BYTES_MAX, Call, Client};
 use crate::error::{Error, stream_error};
 use crate::namespace::Namespace;
 

@@ -13,12 +13,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::attempts::{ANSWER_BYTES_MAX, Call};
 use crate::balance::Route;
-use crate::client::Client;
+use crate::client::{ANSWER_BYTES_MAX, Call, Client, without_deadline};
 use crate::error::Error;
 use crate::etcd_error::EtcdError;
-use crate::login::without_deadline;
 
 /// Pause after a failed renewal.
 const RETRY: Duration = Duration::from_millis(50);

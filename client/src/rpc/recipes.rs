@@ -11,10 +11,8 @@ use kvd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRespon
 use tonic::Streaming;
 
 use super::unary;
-use crate::attempts::{ANSWER_BYTES_MAX, Call};
-use crate::client::Client;
+use crate::client::{ANSWER_BYTES_MAX, Call, Client, without_deadline};
 use crate::error::{Error, stream_error};
-use crate::login::without_deadline;
 use crate::namespace::Namespace;
 
 /// A message with names or keys that belong to a namespace.

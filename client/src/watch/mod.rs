@@ -1,10 +1,9 @@
 //! Watches: raw streams, and watches that survive the failure of a member.
 
 mod follow;
-mod hub;
+mod resumed;
 mod stream;
 mod task;
 
-pub(crate) use self::hub::Hub;
-pub use self::hub::{Update, Watch};
-pub use self::stream::{WatchAnswer, WatchEnd, WatchStream};
+pub use self::resumed::Watch;
+pub use self::stream::{WatchAnswer, WatchStream};

@@ -12,19 +12,17 @@ use kvd_proto::etcdserverpb::watch_request::RequestUnion;
 use kvd_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::attempts::{ANSWER_BYTES_MAX, Call};
 use crate::balance::Endpoint;
-use crate::client::Client;
+use crate::client::{ANSWER_BYTES_MAX, Call, Client, Login, without_deadline};
 use crate::error::{Error, stream_error};
 use crate::etcd_error::EtcdError;
-use crate::login::{Login, without_deadline};
+use crate::hub::WatchEnd;
 
 /// Maximum number of queued requests; beyond it, callers wait.
 const REQUESTS_MAX: usize = 16;
@@ -103,39 +101,6 @@ pub enum WatchAnswer {
         /// never existed.
         response: WatchResponse,
     },
-}
-
-/// Why a watch ended.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
-pub enum WatchEnd {
-    /// The history that the watch needs was compacted.
-    #[error("{}", EtcdError::Compacted)]
-    Compacted {
-        /// The oldest revision at which a watch can start.
-        revision: i64,
-    },
-    /// The server refused the watch, with this message.
-    #[error("{0}")]
-    Refused(String),
-    /// The client cancelled the watch.
-    #[error("{}", EtcdError::WatchCanceled)]
-    Cancelled,
-}
-
-impl WatchEnd {
-    /// The refusal, if it is one of etcd's standard errors. Some servers wrap the error's text in a sentence with its
-    /// status code.
-    pub fn etcd(&self) -> Option<EtcdError> {
-        match self {
-            Self::Compacted { .. } => Some(EtcdError::Compacted),
-            Self::Cancelled => Some(EtcdError::WatchCanceled),
-            Self::Refused(reason) => {
-                let text = reason.split_once(" desc = ").map_or(reason.as_str(), |(_, text)| text);
-                EtcdError::from_text(text)
-            }
-        }
-    }
 }
 
 impl WatchStream {

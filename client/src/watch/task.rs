@@ -14,12 +14,12 @@ use tokio::time::{Instant, interval, sleep, sleep_until};
 use tonic::Code;
 
 use super::follow::{Follow, News};
-use super::hub::{Order, Ready, Update};
-use super::stream::{WatchAnswer, WatchEnd, WatchStream};
+use super::stream::{WatchAnswer, WatchStream};
 use crate::balance::{Failing, Id};
 use crate::client::Client;
 use crate::error::Error;
 use crate::etcd_error::EtcdError;
+use crate::hub::{Order, Ready, Update, WatchEnd};
 
 /// Maximum number of unread updates of one watch. Beyond it, the watch is taken off the stream.
 const UPDATES_MAX: usize = 64;

@@ -16,7 +16,7 @@ use crate::files::{FileError, Identity, Source, Trusted};
 use crate::live::{Expiry, Live, Refreshed};
 use crate::protocol::Protocol;
 use crate::refusal::{Cause, End, Refusal, explained};
-use crate::verify::ClientChecks;
+use crate::verify::{Allowed, ClientChecks};
 
 /// The protocols that a server offers by ALPN. Clients that ask for none are served, too.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -41,28 +41,6 @@ pub struct Clients {
     pub revoked: Option<Source>,
     /// Whom they must belong to.
     pub allowed: Allowed,
-}
-
-/// Owners of certificates that may connect.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Allowed {
-    /// All.
-    #[default]
-    All,
-    /// Those with one of these common names.
-    CommonNames(Vec<String>),
-    /// Those whose certificate is valid for one of these host names or addresses.
-    HostNames(Vec<String>),
-}
-
-impl fmt::Display for Allowed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::All => f.write_str("any owner"),
-            Self::CommonNames(names) => write!(f, "the common names {}", names.join(", ")),
-            Self::HostNames(names) => write!(f, "the host names {}", names.join(", ")),
-        }
-    }
 }
 
 /// Accepts encrypted connections.

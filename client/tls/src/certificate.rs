@@ -9,8 +9,6 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::{X509Name, X509Version};
 
-use crate::files::{FileError, Source, plain_serial};
-
 /// The smallest RSA key that the cryptography library accepts, in bits.
 const RSA_BITS_MIN: usize = 2048;
 
@@ -91,15 +89,6 @@ impl Certificate {
             key: read.public_key().raw.to_vec(),
             rsa_bits,
         })
-    }
-
-    /// The certificates in a file, in its order.
-    pub fn read(source: &Source) -> Result<Vec<Self>, FileError> {
-        let all = source.certificates()?;
-        let all = all.iter().map(|der| {
-            Self::parse(der).ok_or_else(|| source.error("a certificate of the file is damaged"))
-        });
-        all.collect()
     }
 
     /// All names and addresses for which it is valid, as text.
@@ -204,4 +193,9 @@ pub fn date(seconds: i64) -> String {
     let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
     let (hour, minute, second) = (time.hour(), time.minute(), time.second());
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
+}
+
+/// A serial number without leading zeros.
+pub(crate) fn plain_serial(bytes: &[u8]) -> Vec<u8> {
+    bytes.iter().copied().skip_while(|byte| *byte == 0).collect()
 }

@@ -15,12 +15,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::accept::Allowed;
 use crate::certificate::Certificate;
 use crate::files::{FileError, Identity, Source, Trusted};
 use crate::live::{Expiry, Live, Refreshed};
 use crate::protocol::Protocol;
 use crate::refusal::{Cause, End, Refusal, explained};
+use crate::verify::Allowed;
 use crate::verify::{NoChecks, ServerChecks};
 
 /// How a client identifies itself, and which servers it accepts.

@@ -13,7 +13,7 @@ use rustls::sign::CertifiedKey;
 use thiserror::Error;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, plain_serial};
 use crate::protocol::provider;
 
 /// A file, or its content.
@@ -211,9 +211,15 @@ impl Identity {
     }
 }
 
-/// A serial number without leading zeros.
-pub(crate) fn plain_serial(bytes: &[u8]) -> Vec<u8> {
-    bytes.iter().copied().skip_while(|byte| *byte == 0).collect()
+impl Certificate {
+    /// The certificates in a file, in its order.
+    pub fn read(source: &Source) -> Result<Vec<Self>, FileError> {
+        let all = source.certificates()?;
+        let all = all.iter().map(|der| {
+            Self::parse(der).ok_or_else(|| source.error("a certificate of the file is damaged"))
+        });
+        all.collect()
+    }
 }
 
 fn broken(error: &pem::Error) -> String {

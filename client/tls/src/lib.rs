@@ -25,7 +25,7 @@ mod verify;
 #[cfg(feature = "issue")]
 mod tests;
 
-pub use crate::accept::{Accepted, Acceptor, Allowed, Clients, ServerSettings};
+pub use crate::accept::{Accepted, Acceptor, Clients, ServerSettings};
 pub use crate::certificate::{Certificate, date, now};
 pub use crate::connect::{ClientSettings, Connector, Encrypted};
 pub use crate::files::{FileError, Identity, Source};
@@ -33,3 +33,4 @@ pub use crate::greeting::Greeting;
 pub use crate::live::{Expiry, Refreshed};
 pub use crate::protocol::{Protocol, ProtocolError, Version};
 pub use crate::refusal::{Cause, Refusal};
+pub use crate::verify::Allowed;

@@ -1,6 +1,7 @@
 //! Checks the certificates of the other end, and says why one is refused.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -14,7 +15,6 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::accept::Allowed;
 use crate::certificate::{Certificate, date, now, seconds};
 use crate::files::Trusted;
 use crate::protocol::provider;
@@ -250,6 +250,28 @@ impl ClientChecks {
             return Err(CertificateError::Revoked.into());
         }
         self.allowed.check(end_entity, End::Client)
+    }
+}
+
+/// Owners of certificates that may connect.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Allowed {
+    /// All.
+    #[default]
+    All,
+    /// Those with one of these common names.
+    CommonNames(Vec<String>),
+    /// Those whose certificate is valid for one of these host names or addresses.
+    HostNames(Vec<String>),
+}
+
+impl fmt::Display for Allowed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::All => f.write_str("any owner"),
+            Self::CommonNames(names) => write!(f, "the common names {}", names.join(", ")),
+            Self::HostNames(names) => write!(f, "the host names {}", names.join(", ")),
+        }
     }
 }
 

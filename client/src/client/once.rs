@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-use crate::attempts::Call;
-use crate::client::Client;
+use super::Client;
+use super::attempts::Call;
 use crate::error::Error;
 
 /// The metadata key of the request id.

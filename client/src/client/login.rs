@@ -13,37 +13,13 @@ use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
-use crate::client::Client;
+use super::Client;
 use crate::error::Error;
 use crate::etcd_error::EtcdError;
+use crate::options::Credentials;
 
 /// The header with the token.
 const TOKEN: &str = "token";
-
-/// How a client proves who it is, besides its certificate.
-#[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Credentials {
-    /// A user's name and password.
-    Password {
-        /// The name.
-        user: String,
-        /// The password.
-        password: String,
-    },
-    /// A token that another program has issued.
-    Token(String),
-}
-
-/// Leaves out passwords and tokens.
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Password { user, .. } => write!(f, "Password({user:?})"),
-            Self::Token(_) => f.write_str("Token"),
-        }
-    }
-}
 
 /// A request without the deadline of `request`, but as the same user: a stream outlives the call that opens it.
 pub(crate) fn without_deadline<T, U>(request: &Request<T>, message: U) -> Request<U> {

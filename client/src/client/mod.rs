@@ -1,4 +1,11 @@
-//! The client: its connections, and the clients derived from it.
+//! The client: its connections, the clients derived from it, and the attempts of a call.
+//!
+//! A call may need a login or a session for request ids, and each of these is a call itself.
+
+mod attempts;
+mod login;
+mod once;
+mod refresh;
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,14 +14,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+pub(crate) use self::attempts::{ANSWER_BYTES_MAX, Call};
+pub(crate) use self::login::{Login, without_deadline};
+use self::once::Sessions;
 use crate::balance::{Balance, Endpoint};
 use crate::discover;
 use crate::error::Error;
-use crate::login::Login;
+use crate::hub::Hub;
 use crate::namespace::Namespace;
-use crate::once::Sessions;
 use crate::options::Options;
-use crate::watch::Hub;
 
 /// A client of one cluster. Clones share its connections.
 ///
@@ -54,12 +62,12 @@ impl Client {
     fn starting_at(endpoints: &[String], options: Options) -> Result<Self, Error> {
         let options = discover::expect_names(options);
         let balance = Balance::new(endpoints, &options)?;
-        discover::keep_looking(&balance, &options);
+        refresh::start(&balance, &options);
         Ok(Self::of(balance, options))
     }
 
     /// A client on existing connections.
-    pub(crate) fn of(balance: Arc<Balance>, options: Options) -> Self {
+    fn of(balance: Arc<Balance>, options: Options) -> Self {
         let request_timeout = options.request_timeout;
         let (watches, namespace, sessions, trace_id) = Default::default();
         let login =
@@ -131,7 +139,7 @@ impl Client {
     }
 
     /// Returns this client without a user, as which it logs in.
-    pub(crate) fn without_login(&self) -> Self {
+    fn without_login(&self) -> Self {
         Self { login: None, ..self.clone() }
     }
 
@@ -141,17 +149,17 @@ impl Client {
     }
 
     /// Returns this client with request ids from `sessions`.
-    pub(crate) fn with_sessions(&self, sessions: Arc<Sessions>) -> Self {
+    fn with_sessions(&self, sessions: Arc<Sessions>) -> Self {
         Self { sessions: Some(sessions), ..self.clone() }
     }
 
     /// Source of request ids, if any.
-    pub(crate) fn sessions(&self) -> Option<&Sessions> {
+    fn sessions(&self) -> Option<&Sessions> {
         self.sessions.as_deref()
     }
 
     /// The trace that the calls belong to, if any.
-    pub(crate) fn trace_id(&self) -> Option<u128> {
+    fn trace_id(&self) -> Option<u128> {
         self.trace_id
     }
 

@@ -15,15 +15,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
+use super::Client;
+use super::login::Pass;
+use super::once::{self, Refused, Ticket};
 use crate::balance::{Endpoint, Failing, Route, SILENT};
-use crate::client::Client;
 use crate::error::{Error, Verdict, describe, is_worth_reading_again, judge, refusal};
-use crate::login::Pass;
-use crate::once::{self, Refused, Ticket};
-use crate::trace;
 
 /// Largest accepted response, in bytes; etcd's client and server have the same limit.
 pub(crate) const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
@@ -193,7 +193,7 @@ impl Client {
                 ticket.mark(&mut attempt);
             }
             if let Some(trace_id) = self.trace_id() {
-                trace::mark(trace_id, &mut attempt);
+                mark_trace(trace_id, &mut attempt);
             }
             if let Some(login) = self.login() {
                 // Boxed, because a login is a call itself.
@@ -375,5 +375,15 @@ impl Client {
         let doubled = 2_u32.saturating_pow(story.attempts);
         let timeout = self.options().attempt_timeout.saturating_mul(doubled);
         Instant::now().checked_add(timeout).map_or(deadline, |end| end.min(deadline))
+    }
+}
+
+/// Adds a trace to a request, by W3C Trace Context. kvd's members then remember the steps that they take for it.
+fn mark_trace<T>(trace_id: u128, request: &mut Request<T>) {
+    // The client records no span of its own, so any number but zero will do.
+    let parent = format!("00-{trace_id:032x}-{:016x}-01", 1);
+    if let Ok(parent) = AsciiMetadataValue::try_from(parent) {
+        request.metadata_mut().insert("traceparent", parent);
+        request.metadata_mut().insert("tracestate", AsciiMetadataValue::from_static("kvd=steps"));
     }
 }

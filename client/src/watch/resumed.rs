@@ -6,45 +6,18 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use kvd_proto::etcdserverpb::WatchCreateRequest;
-use kvd_proto::mvccpb::Event;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 use tokio_stream::Stream;
 
-use super::stream::WatchEnd;
 use super::task::Task;
 use crate::client::Client;
 use crate::error::Error;
+use crate::hub::{Order, Ready, Update, WatchEnd};
 use crate::namespace::Namespace;
-
-/// Maximum number of queued orders.
-const ORDERS_MAX: usize = 64;
-
-/// An update from a watch.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Update {
-    /// Changes: all events of one or more revisions, in order.
-    Events {
-        /// The last of these revisions.
-        revision: i64,
-        /// Ordered by revision.
-        events: Vec<Event>,
-    },
-    /// All events up to this revision have been delivered.
-    Progress {
-        /// A revision of the store.
-        revision: i64,
-    },
-    /// The next part of the history was compacted, and the watch has ended. Read the keys again, and watch from there.
-    Resync {
-        /// The oldest revision at which a watch can still start.
-        compacted: i64,
-    },
-}
 
 /// A watch that survives the failure of a member, as a [`Stream`]. Dropping it ends it.
 ///
@@ -55,26 +28,6 @@ pub struct Watch {
     orders: mpsc::Sender<Order>,
     created_at: i64,
     namespace: Namespace,
-}
-
-/// The watches of a client. Its task runs only while there are watches.
-#[derive(Debug, Default)]
-pub(crate) struct Hub {
-    orders: Mutex<Option<mpsc::Sender<Order>>>,
-}
-
-/// A request to the hub's task.
-#[derive(Debug)]
-pub(super) enum Order {
-    Watch { request: WatchCreateRequest, ready: oneshot::Sender<Result<Ready, Error>> },
-    Progress,
-}
-
-/// A watch that a server has created.
-#[derive(Debug)]
-pub(super) struct Ready {
-    pub(super) updates: mpsc::Receiver<Result<Update, WatchEnd>>,
-    pub(super) created_at: i64,
 }
 
 impl Client {
@@ -88,7 +41,11 @@ impl Client {
         let request = namespace.watch(WatchCreateRequest { fragment: false, ..request });
         loop {
             let (ready, made) = oneshot::channel();
-            let orders = self.hub().orders(self);
+            let orders = self.hub().orders(|queue| {
+                // The hub serves the watches of all clones, so it uses the default timeout, not the one of this clone.
+                let client = self.without_watches().with_timeout(self.options().request_timeout);
+                tokio::spawn(Task::new(client, queue).run());
+            });
             let order = Order::Watch { request: request.clone(), ready };
             let deadline = self.deadline();
             let late = |_| Error::Unavailable { last: "no watch was created in time".to_owned() };
@@ -134,23 +91,5 @@ impl Stream for Watch {
             self.namespace.happened(events);
         }
         Poll::Ready(update)
-    }
-}
-
-impl Hub {
-    /// The queue of the hub's task. Starts the task if it is not running.
-    fn orders(&self, client: &Client) -> mpsc::Sender<Order> {
-        let mut orders = self.orders.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*orders {
-            Some(known) if !known.is_closed() => known.clone(),
-            _ => {
-                let (sender, queue) = mpsc::channel(ORDERS_MAX);
-                *orders = Some(sender.clone());
-                // The hub serves the watches of all clones, so it uses the default timeout, not that of one clone.
-                let usual = client.options().request_timeout;
-                tokio::spawn(Task::new(client.without_watches().with_timeout(usual), queue).run());
-                sender
-            }
-        }
     }
 }
