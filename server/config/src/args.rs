@@ -46,6 +46,16 @@ impl Given {
         flags::parse_bool(self.text(name)).unwrap_or_default()
     }
 
+    /// The value of a numeric flag, checked against the range of `T`.
+    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<T, ConfigError> {
+        let text = self.text(name);
+        text.parse().map_err(|_out_of_range| {
+            ConfigError::Usage(format!(
+                "invalid value {text:?} for flag -{name}: value out of range"
+            ))
+        })
+    }
+
     /// All given values, by the names that were used.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.0.iter().map(|(name, value)| (*name, value.as_str()))

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::args::Given;
-use super::resolve::number;
 use super::{ConfigError, Warning, duration};
 
 /// The cost that etcd uses by default, and instead of one that bcrypt does not accept.
@@ -66,7 +65,7 @@ impl Default for AuthConfig {
 
 /// Reads the flags.
 pub(super) fn read(given: &Given, warnings: &mut Vec<Warning>) -> Result<AuthConfig, ConfigError> {
-    let mut bcrypt_cost = number(given, "bcrypt-cost")?;
+    let mut bcrypt_cost = given.number("bcrypt-cost")?;
     if !BCRYPT_COSTS.contains(&bcrypt_cost) {
         let message = "this cost is not valid, and the default is used";
         warnings.extend(Warning::of_all(message, &[format!("--bcrypt-cost={bcrypt_cost}")]));
@@ -88,7 +87,7 @@ fn tokens(given: &Given) -> Result<TokenConfig, ConfigError> {
     let mut parts = text.split(',');
     match parts.next().unwrap_or_default() {
         "simple" => {
-            let seconds = Some(number(given, "auth-token-ttl")?).filter(|seconds| *seconds > 0);
+            let seconds = Some(given.number("auth-token-ttl")?).filter(|seconds| *seconds > 0);
             Ok(TokenConfig::Simple { ttl: Duration::from_secs(seconds.unwrap_or(300)) })
         }
         "jwt" => {

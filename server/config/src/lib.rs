@@ -18,11 +18,9 @@ mod log;
 mod nearest;
 mod resolve;
 mod shared;
-mod table;
 mod tls;
 mod topology;
 mod traces;
-mod unserved;
 mod url;
 
 use std::collections::BTreeMap;

@@ -64,18 +64,18 @@ pub(crate) fn config(
         lock_memory: given.bool("memory-mlock"),
         slow_apply: duration_or(given, "warning-apply-duration", Duration::from_millis(100))?,
         slow_request: slow_request(given)?,
-        heartbeat_ms: number(given, "heartbeat-interval")?,
-        election_ms: number(given, "election-timeout")?,
-        snapshot_count: number(given, "snapshot-count")?,
-        snapshot_catchup_entries: number(given, "snapshot-catchup-entries")?,
-        quota_bytes: number(given, "quota-backend-bytes")?,
+        heartbeat_ms: given.number("heartbeat-interval")?,
+        election_ms: given.number("election-timeout")?,
+        snapshot_count: given.number("snapshot-count")?,
+        snapshot_catchup_entries: given.number("snapshot-catchup-entries")?,
+        quota_bytes: given.number("quota-backend-bytes")?,
         clears_alarm: clears_alarm(given, is_etcd),
         adopts_etcd_data: given.bool("adopt-etcd-data"),
         auto_compaction: compaction::read(given)?,
         backup: backup::read(given)?,
-        request_bytes_max: number(given, "max-request-bytes")?,
-        response_bytes_max: number(given, "max-response-bytes")?,
-        txn_ops_max: number(given, "max-txn-ops")?,
+        request_bytes_max: given.number("max-request-bytes")?,
+        response_bytes_max: given.number("max-response-bytes")?,
+        txn_ops_max: given.number("max-txn-ops")?,
         connections: connections(given)?,
         learners_max: learners_max(given)?,
         avoids_leadership: given.bool("avoid-leadership"),
@@ -94,8 +94,8 @@ pub(crate) fn config(
 
 fn connections(given: &Given) -> Result<Connections, ConfigError> {
     Ok(Connections {
-        threads: number(given, "client-threads")?,
-        concurrent_streams_max: number(given, "max-concurrent-streams")?,
+        threads: given.number("client-threads")?,
+        concurrent_streams_max: given.number("max-concurrent-streams")?,
         keepalive_interval: limit(given, "grpc-keepalive-interval")?,
         keepalive_timeout: duration(given, "grpc-keepalive-timeout")?,
         age_max: limit(given, "max-connection-age")?,
@@ -194,7 +194,7 @@ fn cluster_state(given: &Given) -> Result<ClusterState, ConfigError> {
 }
 
 fn learners_max(given: &Given) -> Result<usize, ConfigError> {
-    match number::<i64>(given, "max-learners").map(usize::try_from)? {
+    match given.number::<i64>("max-learners").map(usize::try_from)? {
         Ok(learners) if learners > 0 => Ok(learners),
         _ => Err(invalid("--max-learners must be greater than 0".into())),
     }
@@ -222,14 +222,6 @@ fn check_times(config: &Config) -> Result<(), ConfigError> {
         )));
     }
     Ok(())
-}
-
-/// The value of a numeric flag, checked against the range of `T`.
-pub(super) fn number<T: std::str::FromStr>(given: &Given, name: &str) -> Result<T, ConfigError> {
-    let text = given.text(name);
-    text.parse().map_err(|_out_of_range| {
-        ConfigError::Usage(format!("invalid value {text:?} for flag -{name}: value out of range"))
-    })
 }
 
 /// As in etcd, 0 means ten minutes, and the minimum is 100 ms.

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use kvd_tls::{Allowed, ClientSettings, Clients, Identity, Protocol, ServerSettings, Source};
 
 use super::args::Given;
-use super::resolve::number;
 use super::{Config, ConfigError, Scheme, Url, Warning};
 
 /// TLS of the ports of one kind, and of the connections that this member makes to such ports.
@@ -251,7 +250,7 @@ fn list(given: &Given, flag: &str) -> Vec<String> {
 }
 
 fn days(given: &Given) -> Result<u32, ConfigError> {
-    match number::<u32>(given, "self-signed-cert-validity")?.checked_mul(365) {
+    match given.number::<u32>("self-signed-cert-validity")?.checked_mul(365) {
         Some(days) if days > 0 => Ok(days),
         _ => Err(invalid("--self-signed-cert-validity is a number of years from 1 on".to_owned())),
     }

@@ -2,7 +2,6 @@
 
 use super::ConfigError;
 use super::args::Given;
-use super::resolve::number;
 
 /// Where and how traces are sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +21,7 @@ pub(super) fn read(given: &Given, name: &str) -> Result<Option<TraceConfig>, Con
     if !given.bool("enable-distributed-tracing") {
         return Ok(None);
     }
-    let per_million = match number::<i64>(given, "distributed-tracing-sampling-rate")? {
+    let per_million = match given.number::<i64>("distributed-tracing-sampling-rate")? {
         ..0 => return Err(invalid("positive")),
         rate => u32::try_from(rate).ok().filter(|rate| *rate <= 1_000_000),
     };

@@ -1,6 +1,6 @@
 //! The flags that kvd serves, in the order in which `--help` shows them.
 
-use super::flags::{Flag, Kind, Role};
+use super::{Flag, Kind, Role};
 
 const fn served(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, kind, default, role: Role::Served, help }

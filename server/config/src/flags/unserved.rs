@@ -1,7 +1,7 @@
 //! Etcd's flags that kvd does not serve. They are known by name, so that command lines written for etcd still work.
 
-use super::flags::Role::{self, Alias, Always, Ignored, Moot, Refused};
-use super::flags::{Flag, Kind};
+use super::Role::{self, Alias, Always, Ignored, Moot, Refused};
+use super::{Flag, Kind};
 
 const GATEWAY: Role = Always("the JSON gateway is a part of the member, and needs no certificate");
 const OLD_CA: Role = Moot("use the flag with `trusted-ca-file` in its name, as in etcd");

@@ -3,7 +3,8 @@
 //!
 //! `resolve` checks combinations of flags.
 
-use super::{table, unserved};
+mod table;
+mod unserved;
 
 /// The kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
