@@ -87,7 +87,7 @@ impl Measurement for Round {
 
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: CeilingsArguments) -> Result<()> {
-    ensure!(arguments.seconds > 0.0, "--seconds must be more than nothing");
+    ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
         let cluster = arguments.common.start(report, target, &[]).await?;
         one_turn(&arguments, &cluster, target, round).await

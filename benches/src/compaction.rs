@@ -17,9 +17,9 @@ use crate::Common;
 use crate::bulk::{batch, in_batches, puts};
 use crate::connection::Connection;
 use crate::drive::{WARM_UP, Window};
-use crate::fan_out::Quantiles;
 use crate::machine::disk_bytes;
 use crate::pace::{Pace, Writer, check_value_bytes};
+use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target, status};
@@ -116,7 +116,7 @@ impl Measurement for Round {
 
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: CompactionArguments) -> Result<()> {
-    ensure!(arguments.seconds > 0.0, "--seconds must be more than nothing");
+    ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     ensure!(arguments.keys >= 128, "--keys must be more than a transaction has operations");
     check_value_bytes(arguments.value_bytes)?;
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {

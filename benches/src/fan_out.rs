@@ -15,6 +15,7 @@ use crate::Common;
 use crate::drive::{Measured, WARM_UP, Window, consumption};
 use crate::pace::{Pace, Writer, Written, check_value_bytes, spans, write_last};
 use crate::process::Usage;
+use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report, say};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
@@ -69,7 +70,7 @@ pub(crate) struct ShapeArguments {
 impl ShapeArguments {
     /// Refuses settings that cannot be measured.
     pub(crate) fn check(&self) -> Result<()> {
-        ensure!(self.seconds > 0.0, "--seconds must be more than nothing");
+        ensure!(self.seconds > 0.0, "--seconds must be greater than 0");
         check_value_bytes(self.value_bytes)?;
         ensure!(self.keys > 0, "--keys must be at least one");
         ensure!(self.connections > 0, "--connections must be at least one");
@@ -108,34 +109,6 @@ impl Measurement for Round {
 
     fn round(&self) -> usize {
         self.round
-    }
-}
-
-/// Quantiles of a latency in microseconds.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Quantiles {
-    /// Number of values.
-    pub(crate) count: u64,
-    /// Median.
-    pub(crate) p50_micros: u64,
-    /// 99th percentile.
-    pub(crate) p99_micros: u64,
-    /// 99.9th percentile.
-    pub(crate) p999_micros: u64,
-    /// Maximum.
-    pub(crate) max_micros: u64,
-}
-
-impl Quantiles {
-    /// Quantiles of these values.
-    pub(crate) fn of(values: &Histogram<u64>) -> Self {
-        Self {
-            count: values.len(),
-            p50_micros: values.value_at_quantile(0.5),
-            p99_micros: values.value_at_quantile(0.99),
-            p999_micros: values.value_at_quantile(0.999),
-            max_micros: values.max(),
-        }
     }
 }
 

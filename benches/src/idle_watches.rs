@@ -17,9 +17,9 @@ use crate::Common;
 use crate::bulk::BATCH;
 use crate::connection::Connection;
 use crate::drive::{ClientKind, Load, drive};
-use crate::fan_out::Quantiles;
 use crate::pace::{LAST, SEQUENCE_BYTES, value};
 use crate::process::Usage;
+use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report, say};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
@@ -104,7 +104,7 @@ impl Measurement for Round {
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: IdleWatchesArguments) -> Result<()> {
     ensure!(!arguments.common.targets.is_empty(), "there is nothing to measure; give --target");
-    ensure!(arguments.seconds > 0.0, "--seconds must be more than nothing");
+    ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     ensure!(arguments.watches > 0, "--watches must be at least one");
     ensure!(!arguments.streams.contains(&0), "--streams must be at least one");
     let mut report = Report::new("idle-watches");

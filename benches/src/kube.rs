@@ -32,7 +32,7 @@ use tonic::Status;
 use crate::Common;
 use crate::connection::Connection;
 use crate::drive::histogram;
-use crate::fan_out::Quantiles;
+use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report, say};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
@@ -127,7 +127,7 @@ impl Measurement for Round {
 
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: KubeArguments) -> Result<()> {
-    ensure!(arguments.seconds > 0.0, "--seconds must be more than nothing");
+    ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     ensure!(arguments.nodes > 0, "--nodes must be at least one");
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
         let cluster = arguments.common.start(report, target, &[]).await?;

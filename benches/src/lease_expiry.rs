@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use crate::Common;
 use crate::drive::{WARM_UP, Window};
-use crate::fan_out::Quantiles;
 use crate::leases::{Deletions, End, Grants, all_gone, count, grant_all};
 use crate::pace::{Pace, Writer, check_value_bytes};
 use crate::process::Usage;
+use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
@@ -103,7 +103,7 @@ impl Measurement for Round {
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: LeaseExpiryArguments) -> Result<()> {
     ensure!(arguments.leases > 0, "--leases must be at least one");
-    ensure!(arguments.quiet_seconds > 0.0, "--quiet-seconds must be more than nothing");
+    ensure!(arguments.quiet_seconds > 0.0, "--quiet-seconds must be greater than 0");
     check_value_bytes(arguments.value_bytes)?;
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
         one_turn(&arguments, report, target, round).await

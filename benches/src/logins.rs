@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 
 use crate::Common;
 use crate::connection::Connection;
-use crate::fan_out::Quantiles;
 use crate::pace::{Pace, disturb};
+use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report};
 use crate::table::{Column, table};
 use crate::target::Target;
@@ -74,8 +74,8 @@ impl Measurement for Round {
 
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: LoginsArguments) -> Result<()> {
-    ensure!(arguments.seconds > 0.0, "--seconds must be more than nothing");
-    ensure!(arguments.logins > 0.0, "--logins must be more than nothing");
+    ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
+    ensure!(arguments.logins > 0.0, "--logins must be greater than 0");
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
         ensure!(target.is_guarded(), "logins need a target with users: NAME=auth:PATH");
         one_turn(&arguments, report, target, round).await

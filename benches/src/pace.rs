@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::connection::Connection;
 use crate::drive::{WARM_UP, Window, histogram};
-use crate::fan_out::Quantiles;
+use crate::quantiles::Quantiles;
 use crate::workload::value_pool;
 
 /// Puts in flight. If more pile up, the target cannot keep up with the rate at all.
@@ -108,7 +108,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// Writes to this member at this pace; the first put is due at `begin`.
     pub(crate) fn start(url: &str, pace: Pace, begin: Instant) -> Result<Self> {
-        ensure!(pace.per_second > 0.0, "a rate must be more than nothing");
+        ensure!(pace.per_second > 0.0, "a rate must be greater than 0");
         let ((stop, stopped), (sender, done)) = (oneshot::channel(), oneshot::channel());
         let url = url.to_owned();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -58,7 +58,7 @@ pub(crate) struct RunArguments {
 
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: RunArguments) -> Result<()> {
-    ensure!(arguments.seconds > 0.0, "--seconds must be more than nothing");
+    ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     ensure!(!arguments.clients.contains(&0), "--clients must be at least one");
     ensure!(!arguments.connections.contains(&0), "--connections must be at least one");
     ensure!(

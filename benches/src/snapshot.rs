@@ -14,8 +14,8 @@ use serde::Serialize;
 use crate::Common;
 use crate::bulk::fill;
 use crate::connection::Connection;
-use crate::fan_out::Quantiles;
 use crate::pace::{Disturbed, Pace, check_value_bytes, disturb};
+use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
@@ -81,7 +81,7 @@ impl Measurement for Round {
 
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: SnapshotArguments) -> Result<()> {
-    ensure!(arguments.seconds > 0.0, "--seconds must be more than nothing");
+    ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     check_value_bytes(arguments.value_bytes)?;
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
         let cluster = arguments.common.start(report, target, &[]).await?;

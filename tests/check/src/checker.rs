@@ -2,86 +2,17 @@
 
 use crate::bytes::Bytes;
 use crate::certificate::{Certificate, Counts};
-use crate::end_state;
+use crate::end_state::{self, FinalRead};
 use crate::event::{Response, WatchId, WatchRequest};
-use crate::fencing::Holders;
+use crate::fencing::{Acquisition, Holders};
 use crate::history::{Caller, Member, Nanos, OpId};
 use crate::lease::Leases;
-use crate::reply::{KeyValue, Outcome};
+use crate::limits::Limits;
+use crate::reply::Outcome;
 use crate::request::{Request, Revision};
 use crate::search::Windows;
 use crate::violation::Violation;
 use crate::watch::Watches;
-
-/// How much history is kept, and what is allowed.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    /// Revisions of history that are kept for reads and watches of the past. Answers about older revisions count as
-    /// unjudged.
-    pub revisions_kept: usize,
-    /// Serializable reads must not be older than what the same member told the same client before, by a read or by the
-    /// answer to a write. If you set this, report members that restart ([`Checker::restarted`]).
-    pub serializable_monotone: bool,
-    /// Nanoseconds that a lease may outlive its time while the store is healthy; `None` for no limit.
-    pub lease_late: Option<Nanos>,
-    /// The store's minimum time to live, to which it raises shorter ones, if known; in seconds.
-    pub lease_ttl_least: Option<i64>,
-    /// Nanoseconds after a renewal during which the store renews again without its log; 0 if it never does. Only
-    /// matters if clocks gain ([`Checker::clocks_gained`]).
-    pub lease_fresh: Nanos,
-    /// Operations in a window that is searched; 0 disables the search.
-    pub window_operations: usize,
-    /// Revisions between the starts of two windows.
-    pub window_every_revisions: usize,
-    /// Steps after which a search gives up.
-    pub search_steps: u64,
-}
-
-impl Limits {
-    /// For a test of any length: 100,000 revisions of history, one window of 1,000 operations for every 20,000
-    /// revisions, no limit on how late leases end.
-    #[must_use]
-    pub fn usual() -> Self {
-        Self {
-            revisions_kept: 100_000,
-            serializable_monotone: false,
-            lease_late: None,
-            lease_ttl_least: None,
-            lease_fresh: 0,
-            window_operations: 1_000,
-            window_every_revisions: 20_000,
-            search_steps: 1_000_000,
-        }
-    }
-}
-
-/// What a client was told when it got a lock or won an election.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Acquisition {
-    /// The client and the member.
-    pub caller: Caller,
-    /// Common prefix of the keys of all clients that want it: `name/`.
-    pub prefix: Bytes,
-    /// The holder's key.
-    pub key: Bytes,
-    /// The revision that created it: the fencing token.
-    pub create_revision: Revision,
-    /// The header revision of the answer that told the client that it holds it.
-    pub revision: Revision,
-}
-
-/// The keys of one member at the end.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FinalRead {
-    /// The member.
-    pub member: Member,
-    /// Header revision of the read.
-    pub revision: Revision,
-    /// Its hash of the whole store (`HashKV`); 0 for all members if there is none.
-    pub hash: u64,
-    /// All keys.
-    pub kvs: Vec<KeyValue>,
-}
 
 /// Numbers of what was checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,9 +1,23 @@
 //! The end: all members must have the same hash, and the keys that follow from the log.
 
-use crate::checker::FinalRead;
+use crate::history::Member;
+use crate::reply::KeyValue;
 use crate::request::{KeyRange, Revision};
 use crate::state::KeyHistory;
 use crate::violation::{Kind, Violation};
+
+/// The keys of one member at the end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FinalRead {
+    /// The member.
+    pub member: Member,
+    /// Header revision of the read.
+    pub revision: Revision,
+    /// Its hash of the whole store (`HashKV`); 0 for all members if there is none.
+    pub hash: u64,
+    /// All keys.
+    pub kvs: Vec<KeyValue>,
+}
 
 /// Compares the members' final keys and hashes with each other and with the log.
 ///

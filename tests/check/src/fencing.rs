@@ -9,10 +9,25 @@
 use std::collections::BTreeMap;
 
 use crate::bytes::Bytes;
-use crate::checker::Acquisition;
+use crate::history::Caller;
 use crate::request::{KeyRange, Relation, Request, Revision, Target};
 use crate::state::{KeyHistory, View};
 use crate::violation::{Kind, Violation};
+
+/// What a client was told when it got a lock or won an election.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Acquisition {
+    /// The client and the member.
+    pub caller: Caller,
+    /// Common prefix of the keys of all clients that want it: `name/`.
+    pub prefix: Bytes,
+    /// The holder's key.
+    pub key: Bytes,
+    /// The revision that created it: the fencing token.
+    pub create_revision: Revision,
+    /// The header revision of the answer that told the client that it holds it.
+    pub revision: Revision,
+}
 
 /// Holders that are remembered per lock.
 const HOLDERS_MAX: usize = 1_000;

@@ -66,6 +66,7 @@ mod event;
 pub mod fencing;
 mod history;
 pub mod lease;
+mod limits;
 pub mod log;
 pub mod model;
 mod reply;
@@ -78,9 +79,12 @@ mod violation;
 pub mod watch;
 
 pub use bytes::Bytes;
-pub use checker::{Acquisition, Checker, FinalRead, Limits, Summary};
+pub use checker::{Checker, Summary};
+pub use end_state::FinalRead;
 pub use event::{Event, EventKind, Response, WatchId, WatchRequest};
+pub use fencing::Acquisition;
 pub use history::{Caller, History, Member, Nanos, OpId, Operation};
+pub use limits::Limits;
 pub use reply::{KeyValue, Outcome, RangeReply, Refusal, Reply};
 pub use request::{
     Compare, DeleteRequest, KeyRange, LeaseId, PutRequest, RangeRequest, Relation, Request,

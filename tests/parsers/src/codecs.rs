@@ -14,16 +14,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let outcomes = state::entries().into_iter().map(|entry| {
         codec::encode_outcome(&state.apply(&entry, true).expect("the entry is valid"))
     });
-    outcomes.chain(golden()).map(|bytes| seed(0, [bytes])).collect()
-}
-
-/// An example of each format, from the file that keeps the formats from changing.
-pub(crate) fn golden() -> impl Iterator<Item = Bytes> {
-    include_str!("../../../server/core/tests/golden/formats").lines().map(|line| {
-        let (_name, hex) = line.rsplit_once(' ').expect("a name comes first");
-        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
-        (0..hex.len()).step_by(2).map(byte).collect()
-    })
+    outcomes.chain(state::golden()).map(|bytes| seed(0, [bytes])).collect()
 }
 
 pub(crate) fn check(input: Input<'_>) -> bool {

@@ -19,8 +19,6 @@ use kvd_core::snapshot::{Capture, Piece};
 use kvd_core::state::{Options, State};
 use kvd_core::view::Access;
 
-use crate::codecs::golden;
-
 pub(crate) fn empty() -> State {
     State::open(Arc::new(MemStore::new()), Options::DEFAULT).expect("an empty store opens")
 }
@@ -87,4 +85,13 @@ pub(crate) fn check_transfer(capture: Capture) {
     let pieces = pieces(capture);
     pieces.iter().for_each(|piece| proof.take(piece).expect("the snapshot is valid"));
     open(meta, &pieces).expect("the snapshot opens").check().expect("the invariants hold");
+}
+
+/// An example of each format, from the file that keeps the formats from changing.
+pub(crate) fn golden() -> impl Iterator<Item = Bytes> {
+    include_str!("../../../server/core/tests/golden/formats").lines().map(|line| {
+        let (_name, hex) = line.rsplit_once(' ').expect("a name comes first");
+        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
+        (0..hex.len()).step_by(2).map(byte).collect()
+    })
 }

@@ -8,9 +8,9 @@ use std::collections::HashMap;
 use std::mem;
 
 use crate::certificate::Certificate;
-use crate::checker::Limits;
 use crate::event::EventKind;
 use crate::history::{OpId, Operation};
+use crate::limits::Limits;
 use crate::log::Change;
 use crate::reply::{KeyValue, Reply};
 use crate::request::{DeleteRequest, KeyRange, PutRequest, Request, Revision, TxnOp, TxnRequest};

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::drive::{Load, Measured, Window, consumption};
+use super::{Load, Measured, Window, consumption};
 use crate::target::Cluster;
 
 /// The folder of the program.

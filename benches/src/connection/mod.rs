@@ -1,5 +1,7 @@
 //! A connection to a member, on which calls are sent: our own, or that of an ordinary library.
 
+mod lean;
+
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -13,7 +15,7 @@ use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::lean::{self, Lean};
+use self::lean::Lean;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

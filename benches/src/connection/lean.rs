@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 
-use crate::{connection, encryption};
+use crate::encryption;
 
 /// HTTP/2 windows, bytes: larger than any answer here, so that flow control does not limit the
 /// measurement.
@@ -104,9 +104,9 @@ pub(crate) async fn open_socket(scheme: &Scheme, authority: &Authority) -> Resul
 }
 
 impl GrpcService<Body> for Lean {
-    type ResponseBody = connection::Answer;
+    type ResponseBody = super::Answer;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Response<connection::Answer>, BoxError>>;
+    type Future = BoxFuture<'static, Result<Response<super::Answer>, BoxError>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(ready!(self.requests.poll_ready(context))?))
@@ -128,7 +128,7 @@ impl GrpcService<Body> for Lean {
             if (&mut sending).now_or_never().is_none() {
                 tokio::spawn(sending);
             }
-            Ok(response.await?.map(|stream| connection::Answer::Lean(Answer(stream))))
+            Ok(response.await?.map(|stream| super::Answer::Lean(Answer(stream))))
         }
         .boxed()
     }

@@ -3,6 +3,8 @@
 //! Only operations that begin and end inside the window count, and the servers' consumption is
 //! taken over the same window. Errors are counted separately, never as operations.
 
+mod go_client;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +14,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::connection::Connection;
-use crate::go_client;
 use crate::machine::Device;
 use crate::process::Usage;
 use crate::target::Cluster;
@@ -127,7 +128,6 @@ pub(crate) async fn drive(cluster: &Cluster, load: Load) -> Result<Measured> {
     }
     let (window_sender, window) = watch::channel(None);
     let threads = load.threads.clamp(1, load.clients.max(1));
-    // Each thread says twice something: that it is connected, and what it has measured.
     let (ready_sender, mut ready) = mpsc::channel(threads);
     let (share_sender, mut shares) = mpsc::channel(threads);
     for thread in 0..threads {
