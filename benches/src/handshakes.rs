@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
 use crate::Common;
-use crate::lean::{Io, open_socket};
+use crate::connection::lean::{Io, open_socket};
 use crate::report::{Measurement, Report};
 use crate::table::{Column, table};
 use crate::target::Target;

@@ -15,8 +15,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::hub::Update;
 use crate::range_end::prefix_range;
-use crate::watch::{Update, Watch};
+use crate::watch::Watch;
 
 /// Keys per page of the initial read.
 const PAGE: u32 = 1000;

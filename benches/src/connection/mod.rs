@@ -1,6 +1,6 @@
 //! A connection to a member, on which calls are sent: our own, or that of an ordinary library.
 
-mod lean;
+pub(crate) mod lean;
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

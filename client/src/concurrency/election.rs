@@ -17,9 +17,9 @@ use super::held::{FencingToken, Held};
 use super::line::{RETRY, Wish, by_age, changed_once, session_key, take, under, writes};
 use super::session::Session;
 use crate::client::Client;
+use crate::hub::Update;
 use crate::range_end::prefix_end;
 use crate::txn::{Op, Txn};
-use crate::watch::Update;
 
 /// A named election. Candidates queue up; the first one leads until it resigns or its session ends.
 ///

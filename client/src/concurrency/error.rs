@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use crate::etcd_error::EtcdError;
-use crate::watch::WatchEnd;
+use crate::hub::WatchEnd;
 
 /// Why a lock, an election or a similar operation failed.
 #[derive(Clone, Debug, Error)]

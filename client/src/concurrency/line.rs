@@ -18,9 +18,9 @@ use super::claim::Claim;
 use super::error::Error;
 use super::session::Life;
 use crate::client::Client;
+use crate::hub::Update;
 use crate::range_end::prefix_end;
 use crate::txn::{Compare, Op, Txn};
-use crate::watch::Update;
 
 /// Pause before a request that no endpoint could answer is retried.
 pub(super) const RETRY: Duration = Duration::from_millis(100);
