@@ -216,6 +216,11 @@ impl Contents {
         self.position(index).map(|at| self.locations[at])
     }
 
+    /// The segment of the oldest entry; 0 if that entry is not written.
+    pub(super) fn first_segment(&self) -> Option<u64> {
+        self.locations.front().map(|location| location.segment)
+    }
+
     fn position(&self, index: u64) -> Option<usize> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         (at < self.locations.len()).then_some(at)

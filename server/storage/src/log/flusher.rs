@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use kvd_core::ids::LogId;
 use kvd_core::mutants::{self, Mutant};
 
-use super::contents::EntryLocation;
-use super::frame::{FrameBuilder, Life};
+use super::contents::{EntryLocation, index_of};
+use super::frame::{FrameBuilder, Life, SECTOR_BYTES};
 use super::record::Record;
 use super::segment::{Filling, Folder, Spare, failed};
 use super::{Failure, FrameTimes, LogError, LogState, OnDurable, Options, Shared, Work};
@@ -295,6 +295,10 @@ impl Flusher {
     /// again, so nothing depends on the remains of the first attempt.
     fn write(&mut self, bytes: &[u8], crc: u32) -> Result<Option<Duration>, LogError> {
         let Some(active) = &mut self.active else { return Err(LogError::Record) };
+        // Otherwise the write could tear an acknowledged sector, or end where recovery does not read.
+        let end = active.end + bytes.len() as u64;
+        assert!(active.end.is_multiple_of(SECTOR_BYTES), "a frame begins inside a sector");
+        assert!(end <= active.file_bytes, "a frame ends beyond its segment");
         let begun = Instant::now();
         let write = || {
             if mutants::active(Mutant::SkipFsync) {
@@ -311,7 +315,7 @@ impl Flusher {
                 return Ok(None);
             }
         }
-        active.end += bytes.len() as u64;
+        active.end = end;
         self.number += 1;
         self.crc = crc;
         Ok(Some(begun.elapsed()))
@@ -337,6 +341,8 @@ impl Flusher {
             let queued: Vec<_> = memory.queue.iter().filter_map(Work::truncation).collect();
             queued.into_iter().for_each(|last| memory.lower_durable(last));
         }
+        let last = memory.contents.last();
+        assert!(index_of(memory.durable) <= index_of(last), "a dropped entry counts as durable");
         let advanced = memory.durable.filter(|durable| before != Some(*durable));
         drop(memory);
         for on_durable in written.callbacks {

@@ -167,6 +167,10 @@ fn plan(store: &SledStore, checkpoint: &Checkpoint) -> Result<Plan, StoreError> 
             meta.sequence
         )));
     }
+    // The log is purged up to the last checkpoint, so an older state could not be continued.
+    if before.as_ref().is_some_and(|covered| meta.applied.index < covered.meta.applied.index) {
+        return Err(StoreError::Corrupt(format!("checkpoint {} goes back", meta.sequence)));
+    }
     let mut plan = Plan {
         records: BTreeMap::new(),
         freed: Vec::new(),

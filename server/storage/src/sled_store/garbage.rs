@@ -34,6 +34,8 @@ const HOLD: usize = 32;
 /// Deletes some of the records that are garbage as of a durable checkpoint. Does nothing during a visit of all records,
 /// because the visitor may still need them.
 pub(super) fn collect(store: &SledStore, durable: u64, fresh: usize) -> Result<(), StoreError> {
+    // After a crash, the last sealed checkpoint counts, and it needs the garbage of any later one.
+    assert!(durable <= store.sequence(), "garbage is deleted before its checkpoint is sealed");
     let Ok(_no_visits) = store.visits.try_write() else {
         return Ok(());
     };

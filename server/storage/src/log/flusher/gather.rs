@@ -61,9 +61,15 @@ impl Flusher {
     pub(super) fn encode(&mut self, work: Work, frame: &mut FrameBuilder, written: &mut Written) {
         match work {
             Work::Entry { entry, serial } => {
-                let (segment, end) = self.active.as_ref().map_or((0, 0), |a| (a.seq, a.end));
-                let location =
-                    EntryLocation { segment, offset: end + payload_offset(frame.payload()) };
+                // Recovery would refuse such a log, but only at the next start, and on every member.
+                let last = index_of(self.written.last);
+                assert!(
+                    entry.log_id.index.0 > last,
+                    "an entry overwrites another without a truncation"
+                );
+                let active = self.active.as_ref().expect("a frame is built for the active segment");
+                let offset = active.end + payload_offset(frame.payload());
+                let location = EntryLocation { segment: active.seq, offset };
                 written.entries.push((entry.log_id, serial, location));
                 self.written.last = Some(entry.log_id);
                 Record::Entry(entry).write(frame);

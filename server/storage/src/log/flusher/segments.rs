@@ -40,6 +40,11 @@ impl Flusher {
     fn begin(&mut self, spare: Spare) -> Result<bool, LogError> {
         let life = Life::new(&mut self.options.nonce, spare.former);
         let previous = self.shared.memory().segments.keys().next_back().copied();
+        assert!(
+            previous < Some(spare.seq),
+            "recovery would read the new segment before an older one"
+        );
+        assert!(self.stuck.is_none(), "a segment begins before the last frame is durable");
         let mut frame = FrameBuilder::new(life);
         let head = SegmentHead {
             seq: spare.seq,
@@ -78,6 +83,7 @@ impl Flusher {
         if seq == active || oldest.index_max > purged {
             return Ok(false);
         }
+        assert_ne!(memory.contents.first_segment(), Some(seq), "the segment has a live entry");
         let Some(segment) = memory.segments.remove(&seq) else { return Ok(false) };
         drop(memory);
         let wanted = self.spares.len() < self.options.spares_max();
