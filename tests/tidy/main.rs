@@ -1,7 +1,8 @@
-//! Checks of the source tree itself: dependencies, documents, the shape of files, and mutants.
+//! Checks of the source tree itself: dependencies, imports, documents, the shape of files, and mutants.
 //!
 //! Tables of exceptions here may only shrink.
 
+mod circles;
 mod dependencies;
 mod documents;
 mod mutants;
