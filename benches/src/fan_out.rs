@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
-use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use crate::Common;

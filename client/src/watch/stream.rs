@@ -21,7 +21,6 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::balance::Endpoint;
 use crate::client::{ANSWER_BYTES_MAX, Call, Client, Login, without_deadline};
 use crate::error::{Error, stream_error};
-use crate::etcd_error::EtcdError;
 use crate::hub::WatchEnd;
 
 /// Maximum number of queued requests; beyond it, callers wait.

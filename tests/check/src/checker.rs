@@ -1,6 +1,5 @@
 //! All checkers behind one interface. Report events as they happen; at the end it says whether the history is correct.
 
-use crate::bytes::Bytes;
 use crate::certificate::{Certificate, Counts};
 use crate::end_state::{self, FinalRead};
 use crate::event::{Response, WatchId, WatchRequest};
