@@ -14,7 +14,7 @@ use kvd_telemetry::logs::{AUDIT, cut};
 use tracing::Level;
 
 use crate::Caller;
-use crate::node::RequestError;
+use crate::error::RequestError;
 
 /// The most keys that a line names.
 const KEYS_MAX: usize = 20;

@@ -16,12 +16,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use crate::Client;
+use crate::error::Unavailable;
 use crate::limits::{
     BRIEF_WORK, DECODED_BYTES, MEDIUM_SHARES_BYTES, RECEIVED_BYTES, SMALL_SHARE_BYTES,
     SMALL_SHARES_BYTES, STALL_BYTES_PER_SECOND, STALL_GRACE, UNCOUNTED_BYTES, WAITING_BYTES,
     WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
 };
-use crate::node::Unavailable;
 use crate::shutdown::Shutdown;
 
 /// How often a waiting request looks for stalled clients.

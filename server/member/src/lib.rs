@@ -3,21 +3,33 @@
 //! [`lifecycle`] builds a [`node::Node`] from a data directory and flags. Services call the node. The node proposes
 //! through `raft`, which gives committed entries to `apply`, the only writer of the state.
 
+mod agreement;
 mod apply;
 pub mod audit;
+mod availability;
 pub mod budget;
 mod caller;
+mod cluster;
+pub mod config;
+pub mod error;
 pub mod fatal;
 pub mod fence;
+pub mod leases;
 pub mod lifecycle;
 pub mod limits;
+mod migration;
 pub mod net;
 pub mod node;
 pub mod peer;
+pub mod peer_side;
+mod quorum;
 mod raft;
+pub mod request;
 pub mod shutdown;
 pub mod stores;
+mod tasks;
 pub mod threads;
+pub mod watch;
 
 pub use self::caller::{Caller, Client, User};
 pub use self::peer::dialer::Dialer;

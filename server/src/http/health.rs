@@ -8,7 +8,8 @@ use kvd_core::command::{AlarmKind, RangeQuery};
 use kvd_core::query::Keys;
 use kvd_core::range::KeyRange;
 use kvd_member::Caller;
-use kvd_member::node::{Consistency, Node};
+use kvd_member::node::Node;
+use kvd_member::request::Consistency;
 
 use super::{Member, PLAIN};
 use crate::service::layers::not_found;

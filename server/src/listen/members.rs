@@ -12,7 +12,7 @@ use kvd_config::{Scheme, Url};
 use kvd_core::ids::{ClusterId, MemberId};
 use kvd_member::Dialer;
 use kvd_member::lifecycle::members_now;
-use kvd_member::node::peer_side::PeerSide;
+use kvd_member::peer_side::PeerSide;
 use kvd_tls::{Cause, Certificate, Refusal};
 use tokio::time::Instant;
 use tonic::Status;

@@ -20,7 +20,7 @@ use kvd_config::Config;
 use kvd_core::ids::MemberId;
 use kvd_member::Dialer;
 use kvd_member::net::Tcp;
-use kvd_member::node::peer_side::PeerSide;
+use kvd_member::peer_side::PeerSide;
 use kvd_offline::{EtcdMember, Seat, SnapshotFile};
 use kvd_storage::datadir::DataDirError;
 use kvd_telemetry::metrics::TlsMeters;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvd_config::{Config, Url};
 use kvd_core::ids::ClusterId;
 use kvd_member::Dialer;
-use kvd_member::node::peer_side::PeerSide;
+use kvd_member::peer_side::PeerSide;
 use kvd_telemetry::metrics::TlsMeters;
 use kvd_tls::Allowed;
 

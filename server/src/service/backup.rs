@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use kvd_config::STORAGE_VERSION;
-use kvd_member::node::{BackupPart, RequestError};
+use kvd_member::error::RequestError;
+use kvd_member::request::BackupPart;
 use kvd_proto::etcdserverpb::SnapshotResponse;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

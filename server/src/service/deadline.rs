@@ -9,7 +9,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Frame;
-use kvd_member::node::{RequestError, Unavailable};
+use kvd_member::error::{RequestError, Unavailable};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 

@@ -6,7 +6,8 @@
 use kvd_core::command::{ClusterVersion, Command};
 use kvd_core::query::{Versions, VersionsFound};
 use kvd_member::Caller;
-use kvd_member::node::{Consistency, Node};
+use kvd_member::node::Node;
+use kvd_member::request::Consistency;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use tonic::Status;

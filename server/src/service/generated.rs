@@ -13,7 +13,7 @@ use http::request::Parts;
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt as _;
 use kvd_member::budget::{Budgets, Share};
-use kvd_member::node::Unavailable;
+use kvd_member::error::Unavailable;
 use kvd_member::{Caller, Client};
 use kvd_telemetry::metrics::GrpcMethod;
 use tonic::Status;

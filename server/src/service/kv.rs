@@ -8,7 +8,9 @@ use kvd_core::outcome::{Applied, Rejection, Response as Answer};
 use kvd_core::query::{EncodedKeys, Keys, ReadTxn};
 use kvd_member::Caller;
 use kvd_member::budget::Share;
-use kvd_member::node::{Consistency, Node, RequestError};
+use kvd_member::error::RequestError;
+use kvd_member::node::Node;
+use kvd_member::request::Consistency;
 use kvd_proto::etcdserverpb as pb;
 use tonic::{Response, Status};
 

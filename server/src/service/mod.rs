@@ -45,7 +45,7 @@ use std::sync::Arc;
 use axum::Router;
 use kvd_member::limits::PEER_MESSAGE_BYTES_MAX;
 use kvd_member::node::Node;
-use kvd_member::node::peer_side::PeerSide;
+use kvd_member::peer_side::PeerSide;
 use kvd_member::shutdown::Shutdown;
 use kvd_proto::etcdserverpb::auth_server::AuthServer;
 use kvd_proto::etcdserverpb::cluster_server::ClusterServer;

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use kvd_member::budget::Share;
-use kvd_member::node::RequestError;
+use kvd_member::error::RequestError;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -123,7 +123,7 @@ impl http_body::Body for OneMessage {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt as _;
-    use kvd_member::node::Unavailable;
+    use kvd_member::error::Unavailable;
     use kvd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
     use super::*;

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use kvd_member::limits::APPENDS_UNDER_WAY_MAX;
-use kvd_member::node::peer_side::PeerSide;
+use kvd_member::peer_side::PeerSide;
 
 /// The service between members.
 pub(crate) struct PeerService {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kvd_member::node::Unavailable;
+use kvd_member::error::Unavailable;
 use rustix::process::{Resource, getrlimit};
 use tonic::{Request, Status};
 

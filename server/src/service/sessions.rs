@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use kvd_core::limits::REQUEST_WINDOW;
 use kvd_core::query::AppliedIndex;
-use kvd_member::node::{Consistency, Node};
+use kvd_member::node::Node;
+use kvd_member::request::Consistency;
 use kvd_proto::session as pb;
 use kvd_proto::session::sessions_server::Sessions;
 use tonic::{Request, Response, Status};

@@ -9,7 +9,7 @@ use kvd_core::auth::AuthError;
 use kvd_core::outcome::Rejection;
 use tonic::{Code, Status};
 
-use kvd_member::node::{RequestError, Unavailable};
+use kvd_member::error::{RequestError, Unavailable};
 
 use crate::credentials::Unidentified;
 

@@ -8,11 +8,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::Stream;
-use kvd_member::node::watch::{
+use kvd_member::error::Unavailable;
+use kvd_member::node::Node;
+use kvd_member::shutdown::Shutdown;
+use kvd_member::watch::{
     Create, INVALID_TOKEN, OLD_REVISION, TOO_MANY, WatchMessages, WatchStream,
 };
-use kvd_member::node::{Node, Unavailable};
-use kvd_member::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
 use pb::watch_request::RequestUnion;
 use tokio::task::AbortHandle;

@@ -17,7 +17,7 @@ use futures_util::{FutureExt as _, Stream as _};
 use http::{HeaderMap, Request};
 use http_body::Frame;
 use kvd_member::budget::holding;
-use kvd_member::node::watch::Batch;
+use kvd_member::watch::Batch;
 use kvd_proto::{Codec, etcdserverpb as pb};
 use prost::Message as _;
 use tonic::body::Body;

@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{StartError, Starting};
+use crate::agreement::verdict::is_majority;
 use crate::limits::LOST_AFTER;
-use crate::node::agreement::verdict::is_majority;
 use crate::raft;
 
 impl Starting {
@@ -61,7 +61,7 @@ impl Starting {
             entry = %entry.log_id, removed = ?others(&members, own).collect::<Vec<_>>(),
             "this member goes on alone: --force-new-cluster"
         );
-        self.peer_side.is_alone(entry.log_id.index, [own].into());
+        self.peer_side.refuse_former_members(entry.log_id.index, [own].into());
         // Both are queued before either is durable, in this order.
         let (done, durable) = oneshot::channel();
         self.log.save_vote(vote, Box::new(|_with_the_entry| {}));

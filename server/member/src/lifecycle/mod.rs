@@ -3,66 +3,36 @@
 //!
 //! Every refusal is one line that says what is wrong and what to do.
 
-mod addresses;
 mod alone;
-mod duties;
 mod format;
-mod founding;
 mod join;
 mod log;
-mod parts;
 mod recover;
 mod roll_call;
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use kvd_config::{AutoCompaction, Topology};
 use kvd_core::checkpoint::Meta;
 use kvd_core::excess::{Excess, check_name, check_urls};
-use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId};
-use kvd_core::members::Rules;
+use kvd_core::ids::LogId;
 use kvd_core::state::{Options as StateOptions, State};
-use kvd_storage::fs::Disk;
 use kvd_storage::log::RaftLog;
-use kvd_storage::space::Level;
-use kvd_telemetry::metrics::Meters;
-use kvd_telemetry::traces::Traces;
 use thiserror::Error;
-use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
 
-use self::addresses::directory;
 pub use self::join::{Joined, ensure_not_founded, join, members_now};
 use self::log::open_log;
 pub use self::log::took_part;
-use crate::apply::lease_clock::LeaseClock;
-use crate::apply::state_samples::Samples;
-use crate::apply::{Applier, Followers, Rhythm};
-use crate::budget::Budgets;
-use crate::fatal::FatalSignal;
+use crate::config::{MemberConfig, World};
 use crate::fence::Fence;
-use crate::node::peer_side::{self, PeerSide};
-use crate::node::reclaim::{Asked, Reclaim};
-use crate::node::upkeep;
-use crate::node::{Node, NodeLimits};
-use crate::peer::dialer::Dialer;
+use crate::node::{AssemblyError, Node, Parts};
 use crate::peer::identity::Identity;
 use crate::peer::pool::Peers;
-use crate::raft::{Checkpoints, Installer, Parts, Raft, RaftConfig, SnapshotSender};
-use crate::shutdown::Shutdown;
-use crate::stores::Stores;
-use crate::threads::checkpoint_lane::{CheckpointLane, Room};
-use crate::threads::log_lane::{self, Random, SyncDelay};
-use crate::threads::{ReaderPool, Threads};
+use crate::peer_side::{self, PeerSide};
+use crate::raft::{Installer, SnapshotSender};
+use crate::threads::{ReaderPool, log_lane};
 
 /// Rate limit of one snapshot transfer, in bytes per second: it leaves room on a gigabit network for other traffic.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 100 << 20;
-
-/// How many durable checkpoints may wait to be followed up; one is in flight at most.
-const DURABLE_QUEUE: usize = 16;
 
 /// Why a member does not start.
 #[derive(Debug, Error)]
@@ -73,87 +43,12 @@ pub enum StartError {
     /// The flags do not fit the cluster.
     #[error("{0}")]
     Cluster(String),
-    /// Consensus cannot be recovered.
-    #[error("consensus cannot start: {0}")]
-    Raft(String),
+    /// The parts of the member cannot be started.
+    #[error(transparent)]
+    Node(#[from] AssemblyError),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),
-}
-
-/// How a member is configured.
-pub struct MemberConfig {
-    /// Its name.
-    pub name: String,
-    /// Its id.
-    pub member_id: MemberId,
-    /// The cluster's id.
-    pub cluster_id: ClusterId,
-    /// The founding members with their peer URLs, or the present ones for a member that joins. Used only until the log
-    /// names the members.
-    pub founders: BTreeMap<MemberId, Vec<String>>,
-    /// The cluster that the founding members make.
-    pub founded: ClusterId,
-    /// Whether to found a cluster if there is none.
-    pub may_found: bool,
-    /// Go on as the only member of the cluster, without the others, unless the previous start had this setting too.
-    pub force_new_cluster: bool,
-    /// The peer URLs that this process tells the other members.
-    pub peer_urls: Vec<String>,
-    /// The URLs that clients are told.
-    pub client_urls: Vec<String>,
-    /// Where it runs, if configured.
-    pub topology: Option<Topology>,
-    /// Whether it leads only while no other voter can.
-    pub avoids_leadership: bool,
-    /// Limits, from its flags.
-    pub limits: NodeLimits,
-    /// Rules for changes of the membership, from its flags.
-    pub rules: Rules,
-    /// The most applied entries between two checkpoints.
-    pub snapshot_count: u64,
-    /// Entries that the log keeps below the applied one.
-    pub snapshot_catchup_entries: u64,
-    /// Which history is kept; `None` keeps all, until a client compacts.
-    pub auto_compaction: Option<AutoCompaction>,
-}
-
-/// The environment of a member: real in production, simulated in the simulator.
-pub struct World {
-    /// Where blocking work runs.
-    pub threads: Threads,
-    /// The runtime that serves clients: a separate one, or the one that consensus runs on.
-    pub clients: Handle,
-    /// Opens connections to other members.
-    pub dialer: Dialer,
-    /// The data directory's files.
-    pub disk: Arc<dyn Disk>,
-    /// Where the log is on that disk.
-    pub wal: PathBuf,
-    /// How long a simulated disk's syncs take.
-    pub sync_delay: SyncDelay,
-    /// Bytes of one segment of the log.
-    pub segment_bytes: u64,
-    /// The data directory's random mark.
-    pub incarnation: Incarnation,
-    /// The checkpoint stores.
-    pub stores: Arc<dyn Stores>,
-    /// Why the existing checkpoints cannot be used, if so: a state is then fetched from a peer.
-    pub broken: Option<String>,
-    /// How much room the device has.
-    pub space: watch::Receiver<Level>,
-    /// Whether a checkpoint of so many bytes can be written.
-    pub room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
-    /// Random numbers, also for secrets.
-    pub random: Random,
-    /// Metrics.
-    pub meters: Meters,
-    /// Records how long requests took.
-    pub traces: Traces,
-    /// Told why the member must stop.
-    pub fatal: FatalSignal,
-    /// Begun when the member is to stop.
-    pub shutdown: Shutdown,
 }
 
 /// A member that is starting: its peer port can be served already.
@@ -164,10 +59,6 @@ pub struct Starting {
     peers: Peers,
     /// Readers for consensus: the log's older entries, and snapshots between members.
     readers: ReaderPool,
-    /// Readers for clients, whose reads may be large: consensus must not wait behind them.
-    client_readers: ReaderPool,
-    scanners: ReaderPool,
-    budgets: Arc<Budgets>,
     log: RaftLog,
     sender: SnapshotSender,
     fence: Fence,
@@ -191,7 +82,6 @@ pub fn open(config: MemberConfig, world: World) -> Result<Starting, StartError> 
     let log = open_log(&world)?;
     format::follow_log(&world, &log)?;
     let readers = ReaderPool::start(world.threads)?;
-    let client_readers = ReaderPool::start(world.threads)?;
     let fence = Fence::new();
     let sender = SnapshotSender::new(readers.clone(), SNAPSHOT_BYTES_PER_SECOND, fence.clone());
     let peers =
@@ -206,21 +96,7 @@ pub fn open(config: MemberConfig, world: World) -> Result<Starting, StartError> 
         fence: fence.clone(),
         meters: world.meters.peers.clone(),
     }));
-    let budgets = Budgets::new(config.limits.answer_bytes_max, config.limits.request_timeout());
-    Ok(Starting {
-        scanners: ReaderPool::start(world.threads)?,
-        budgets: Arc::new(budgets),
-        config,
-        world,
-        own,
-        peers,
-        readers,
-        client_readers,
-        log,
-        sender,
-        fence,
-        peer_side,
-    })
+    Ok(Starting { config, world, own, peers, readers, log, sender, fence, peer_side })
 }
 
 impl Starting {
@@ -241,7 +117,6 @@ impl Starting {
             self.check_founders()?;
             self.greet_peers().await?;
         }
-        let (durable, checkpoints_durable) = mpsc::channel(DURABLE_QUEUE);
         let installer = Installer::new(
             Arc::clone(&self.world.stores),
             self.log.clone(),
@@ -265,50 +140,21 @@ impl Starting {
         } else {
             self.call_roll(&state).await?
         };
-        let room: Room = Arc::clone(&self.world.room);
-        let fatal = self.world.fatal.clone();
-        let log = self.log.clone();
-        let durable_log = Arc::new(move || log.durable());
-        let lane =
-            CheckpointLane::new(self.world.threads, durable_log, room, durable, fatal.clone());
-        lane.follow(&self.log);
-        lane.replace(self.world.stores.live())?;
-        let clock = LeaseClock::new(Duration::from_millis(self.config.limits.election_ms));
-        let applier = self.applier(state, &lane, fatal.clone(), clock.clone())?;
-        self.peer_side.has_state(applier.clone());
-        self.peers.insist_on(directory(&applier));
-        let last = self.last_checkpoint()?;
-        let checkpoints = Checkpoints::new(last);
-        let noted =
-            upkeep::note_checkpoints(applier.clone(), checkpoints.clone(), checkpoints_durable);
-        let aside = ReaderPool::start_aside(self.world.threads)?;
-        let (reclaim, asked) = Reclaim::new(installer.turns(), aside);
-        let installer = installer.with_lane(lane);
-        let raft = self.raft(&applier, &checkpoints, installer, electable_from).await?;
-        // Separate readers, so that watches do not wait behind large reads.
-        let watch_readers = ReaderPool::start(self.world.threads)?;
-        let node = self.node(raft, applier, checkpoints, clock, watch_readers, reclaim);
-        self.run(&node, noted, asked, is_new).await?;
-        Ok(node)
-    }
-
-    fn applier(
-        &self,
-        state: State,
-        lane: &CheckpointLane,
-        fatal: FatalSignal,
-        leases: LeaseClock,
-    ) -> Result<Applier, StartError> {
-        let lane = lane.clone();
-        let send = Box::new(move |generation, checkpoint| lane.send(generation, checkpoint));
-        let (entries_max, member) = (self.config.snapshot_count, self.own.member_id);
-        let rhythm = Rhythm { entries_max, member };
-        let fatal = Box::new(move |reason| fatal.raise(reason));
-        let samples = Samples::new(self.config.limits.state_sample_entries);
-        let (meters, traces) = (self.world.meters.apply.clone(), self.world.traces.clone());
-        let budgets = Arc::clone(&self.budgets);
-        let followers = Followers { leases, samples, meters, traces, budgets };
-        Ok(Applier::start(self.world.threads, state, send, rhythm, fatal, followers)?)
+        let parts = Parts {
+            config: &self.config,
+            world: &self.world,
+            own: self.own,
+            log: self.log,
+            peers: self.peers,
+            readers: self.readers,
+            sender: self.sender,
+            fence: self.fence,
+            peer_side: &self.peer_side,
+            electable_from,
+            founds: is_new && self.config.may_found,
+            went_on_alone: self.config.force_new_cluster,
+        };
+        Ok(Node::start(parts, state, installer).await?)
     }
 
     fn last_checkpoint(&self) -> Result<Option<Meta>, StartError> {
@@ -320,51 +166,5 @@ impl Starting {
     /// had only its first checkpoint.
     fn is_own_state(&self) -> Result<bool, StartError> {
         Ok(self.last_checkpoint()?.is_some_and(|last| last.sequence > 1))
-    }
-
-    async fn raft(
-        &self,
-        applier: &Applier,
-        checkpoints: &Checkpoints,
-        installer: Installer,
-        electable_from: LogId,
-    ) -> Result<Raft, StartError> {
-        let parts = Parts {
-            config: RaftConfig {
-                member_id: self.own.member_id,
-                heartbeat_ms: self.config.limits.heartbeat_ms,
-                election_ms: self.config.limits.election_ms,
-            },
-            log: self.log.clone(),
-            applier: applier.clone(),
-            checkpoints: checkpoints.clone(),
-            installer,
-            snapshot_sender: self.sender.clone(),
-            peers: self.peers.clone(),
-            readers: self.readers.clone(),
-            electable_from,
-            log_meters: self.world.meters.log.clone(),
-            traces: self.world.traces.clone(),
-        };
-        Raft::build(parts).await.map_err(StartError::Raft)
-    }
-
-    /// Takes part in consensus, founds the cluster if there is none, and starts the member's background tasks.
-    async fn run(
-        &self,
-        node: &Arc<Node>,
-        checkpoints_noted: watch::Receiver<()>,
-        room_asked: mpsc::Receiver<Asked>,
-        is_new: bool,
-    ) -> Result<(), StartError> {
-        node.raft.run();
-        let shutdown = self.world.shutdown.clone();
-        if is_new && self.config.may_found {
-            let founders = self.config.founders.clone();
-            node.raft.initialize(&founders).await.map_err(StartError::Raft)?;
-            tokio::spawn(founding::explain(Arc::clone(node), founders, shutdown.clone()));
-        }
-        self.take_up_duties(node, checkpoints_noted, room_asked);
-        Ok(())
     }
 }

@@ -12,9 +12,9 @@ use kvd_storage::log::RaftLog;
 use tokio::sync::oneshot;
 
 use super::{StartError, Starting, members_now};
+use crate::agreement;
+use crate::agreement::verdict::contradicted;
 use crate::limits::GREETING;
-use crate::node::agreement;
-use crate::node::agreement::verdict::contradicted;
 use crate::peer::identity::PROTOCOL;
 use crate::peer::pool::Lane;
 use crate::raft::Installer;

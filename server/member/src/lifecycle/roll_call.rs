@@ -60,7 +60,7 @@ impl Starting {
             return Ok(state.membership().1.nodes.clone());
         };
         if voters == [BTreeSet::from([self.own.member_id])] {
-            self.peer_side.is_alone(since, nodes.keys().copied().collect());
+            self.peer_side.refuse_former_members(since, nodes.keys().copied().collect());
         }
         Ok(nodes)
     }

@@ -1,44 +1,11 @@
 //! [`Node`], the handle to the member that services use. The modules below do the work.
 
-pub(crate) mod agreement;
-pub(crate) mod alarms;
-mod attempt;
-pub(crate) mod avoidance;
-pub(crate) mod backup;
-pub(crate) mod compactor;
-pub(crate) mod contact;
-pub mod door;
-mod fork;
-pub(crate) mod forward;
-mod handover;
-pub mod journal;
-mod large_answers;
-pub(crate) mod leases;
-mod management;
-pub(crate) mod members;
-mod metered;
-mod migration;
-pub mod peer_side;
-pub(crate) mod presence;
-mod progress;
-pub(crate) mod propose;
-pub(crate) mod quota;
-pub(crate) mod reads;
-pub(crate) mod reclaim;
-pub(crate) mod removal;
-pub mod request;
-pub(crate) mod screening;
-mod state_reader;
-pub(crate) mod succession;
-pub(crate) mod token_key;
-pub(crate) mod upkeep;
-pub(crate) mod versions;
-pub mod watch;
+mod assembly;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use kvd_config::Topology;
 use kvd_core::command::{AlarmKind, ClusterVersion};
@@ -52,61 +19,27 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch as channel;
 use tokio::time::Instant;
 
-use self::backup::Backups;
-pub use self::backup::{Backup, BackupPart};
-pub use self::door::Needs;
-pub use self::leases::LeaseFound;
-use self::leases::Leases;
-use self::presence::Presence;
-use self::propose::Proposer;
-use self::reads::ReadRounds;
-use self::reclaim::Reclaim;
-pub use self::request::{Consistency, Header, MoveRefused, RequestError, Status, Unavailable};
-use self::screening::Ration;
-use self::watch::Watches;
+pub use self::assembly::AssemblyError;
+pub(crate) use self::assembly::Parts;
+pub use self::status::{Header, Status};
 use crate::apply::{Applier, Published};
+use crate::availability::Presence;
 use crate::budget::Budgets;
+use crate::config::NodeLimits;
+use crate::error::Unavailable;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
+use crate::leases::Leases;
 use crate::peer::identity::Identity;
+use crate::quorum::propose::Proposer;
+use crate::quorum::reads::ReadRounds;
 use crate::raft::{Checkpoints, LogStore, Raft, SnapshotSender};
+use crate::request::backup::Backups;
+use crate::request::write::Ration;
 use crate::shutdown::Shutdown;
+use crate::tasks::reclaim::Reclaim;
 use crate::threads::ReaderPool;
-
-/// Limits from this member's flags.
-#[derive(Clone, Debug)]
-pub struct NodeLimits {
-    /// Bytes of one encoded proposal.
-    pub request_bytes_max: usize,
-    /// Bytes of memory for one answer that is not sent in pieces.
-    pub answer_bytes_max: u64,
-    /// The most comparisons or operations in one branch of a transaction; nested transactions use up the limit of their
-    /// parent.
-    pub txn_ops_max: usize,
-    /// Quota of the store in bytes; 0 means the default, negative means no limit.
-    pub quota_bytes: i64,
-    /// Whether the quota's alarm is cleared automatically once there is room again; etcd leaves that to operators.
-    pub clears_alarm: bool,
-    /// Election timeout in milliseconds; the shortest lease and the request timeout are derived from it.
-    pub election_ms: u64,
-    /// Heartbeat interval in milliseconds.
-    pub heartbeat_ms: u64,
-    /// Time between two progress notifications on a quiet watch.
-    pub watch_progress_interval: Duration,
-    /// Entries between two samples of the state's hashes; the same on all members.
-    pub state_sample_entries: u64,
-    /// How often the samples of all members are compared.
-    pub state_compare_interval: Duration,
-    /// Whether a watch ends when its user loses the right to its keys; etcd lets it run on.
-    pub ends_watches: bool,
-}
-
-impl NodeLimits {
-    /// How long a request may take: 5 s and two election timeouts, etcd's ReqTimeout.
-    pub(crate) fn request_timeout(&self) -> Duration {
-        Duration::from_millis(5000 + 2 * self.election_ms)
-    }
-}
+use crate::watch::Watches;
 
 /// One member of the cluster.
 pub struct Node {
@@ -182,7 +115,7 @@ impl Node {
         self.applier.forge_next_put(value);
     }
 
-    fn odd_members(&self) -> MutexGuard<'_, BTreeSet<MemberId>> {
+    pub(crate) fn odd_members(&self) -> MutexGuard<'_, BTreeSet<MemberId>> {
         // A panic aborts the process, so the content is always whole.
         self.odd_members.lock().unwrap_or_else(PoisonError::into_inner)
     }

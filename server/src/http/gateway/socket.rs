@@ -13,7 +13,7 @@ use futures_util::{SinkExt, StreamExt};
 use kvd_core::outcome::Rejection;
 use kvd_member::Client;
 use kvd_member::budget::{Budgets, Share};
-use kvd_member::node::Unavailable;
+use kvd_member::error::Unavailable;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

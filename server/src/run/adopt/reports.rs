@@ -22,7 +22,7 @@ use hyper_util::rt::TokioIo;
 use kvd_config::Url;
 use kvd_core::ids::MemberId;
 use kvd_member::Dialer;
-use kvd_member::node::peer_side::PeerSide;
+use kvd_member::peer_side::PeerSide;
 use kvd_member::shutdown::Shutdown;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

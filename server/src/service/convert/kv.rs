@@ -12,7 +12,7 @@ use kvd_core::limits::TXN_DEPTH_MAX;
 use kvd_core::mvcc::txn::check_overlap;
 use kvd_core::outcome::{DeleteAnswer, OpAnswer, PutAnswer, RangeAnswer, Rejection, TxnAnswer};
 use kvd_core::range::KeyRange;
-use kvd_member::node::Consistency;
+use kvd_member::request::Consistency;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::compare::{
     CompareResult as PbResult, CompareTarget as PbTarget, TargetUnion,

@@ -146,7 +146,7 @@ mod tests {
             compacted: None,
             keys: 0,
             cluster_version: None,
-            watches: kvd_member::node::watch::Counts::default(),
+            watches: kvd_member::watch::Counts::default(),
             requests: kvd_core::sessions::RequestCounts::default(),
             downgrade: None,
             state_differs: std::collections::BTreeMap::new(),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kvd_core::ids::Revision;
 use kvd_core::range::KeyRange;
 use kvd_member::node::Header;
-use kvd_member::node::watch::{Batch, Create, Interest, Message, WatchId};
+use kvd_member::watch::{Batch, Create, Interest, Message, WatchId};
 use kvd_proto::etcdserverpb as pb;
 use pb::watch_create_request::FilterType;
 use prost::Message as _;

@@ -1,0 +1,89 @@
+//! Why a request fails.
+
+use kvd_core::excess::Excess;
+use kvd_core::outcome::Rejection;
+use thiserror::Error;
+
+/// Why a request did not succeed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum RequestError {
+    /// Every member refuses it the same way.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// It exceeds a limit, and did not reach the log.
+    #[error(transparent)]
+    Excess(#[from] Excess),
+    /// This member cannot serve it now.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+/// Why this member cannot serve now. Services choose the texts that clients get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Unavailable {
+    /// No leader is known.
+    #[error("no leader")]
+    NoLeader,
+    /// The leader changed while a read waited.
+    #[error("leader changed")]
+    LeaderChanged,
+    /// The log accepted the request, but it was not applied in time: it may still be applied.
+    #[error("request timed out")]
+    Timeout,
+    /// As `Timeout`, and the request began shortly before the present leader was elected.
+    #[error("request timed out, possibly due to previous leader failure")]
+    TimeoutLeaderFail,
+    /// As `Timeout`, and this member lost its leader since the request began.
+    #[error("request timed out, possibly due to connection lost")]
+    TimeoutConnectionLost,
+    /// This leader did not apply the committed entries in time.
+    #[error("request timed out, waiting for the applied index took too long")]
+    TimeoutApplied,
+    /// The log never accepted the request: there was no leader to take it in time.
+    #[error("context deadline exceeded")]
+    DeadlineExceeded,
+    /// Too many entries wait to be applied.
+    #[error("too many requests")]
+    TooManyRequests,
+    /// This member is shutting down.
+    #[error("server stopped")]
+    Stopped,
+    /// This member's state differs from the majority's. Serving it would spread wrong data.
+    #[error("the state of this member differs from the majority's")]
+    Diverged,
+    /// Another cluster has taken over, so this one's keys and leases are stale.
+    #[error("another cluster has taken over")]
+    Moved,
+    /// This member is a learner, which does not serve such requests.
+    #[error("rpc not supported for learner")]
+    Learner,
+    /// Too few voters answer: a change of the membership could cost the cluster its majority.
+    #[error("unhealthy cluster")]
+    Unhealthy,
+    /// The maximum number of clients is already taking a snapshot.
+    #[error("too many snapshots are being taken")]
+    TooManyBackups,
+    /// The client took its snapshot too slowly.
+    #[error("the snapshot was taken too slowly")]
+    BackupTooSlow,
+    /// A member is too old to know users and roles.
+    #[error("not capable")]
+    NotCapable,
+    /// A member does not say whether it knows users and roles.
+    #[error("a member does not answer")]
+    MemberSilent,
+    /// This member's disk is too full for requests that grow the store.
+    #[error("database space exceeded")]
+    NoSpace,
+}
+
+/// Why leadership is not moved. Only the leader hands it over, and only to a voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum MoveRefused {
+    /// This member does not lead.
+    #[error("not leader")]
+    NotLeader,
+    /// The target is no voter, or does not answer.
+    #[error("bad leader transferee")]
+    BadTransferee,
+}

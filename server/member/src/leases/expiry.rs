@@ -1,0 +1,139 @@
+//! Ends expired leases while this member leads.
+//!
+//! Each lease is ended by its own entry, so that no entry deletes the keys of several leases. A majority confirms
+//! leadership first, and each entry is written only under the confirmed leadership, so a leader that was paused ends
+//! nothing. The entries are paced, so that a hundred thousand leases that expire together do not delay clients. Time
+//! without a leader does not count, because clients could not renew.
+//!
+//! While this cluster follows another one, expired leases are renewed instead.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use kvd_core::codec;
+use kvd_core::command::{Command, LeaseExpire, LeaseRenew, Proposal};
+use kvd_core::ids::LeaseId;
+use kvd_core::lease::deadlines::Overdue;
+use tokio::time::{Instant, sleep_until};
+
+use super::{LOOK, Leases};
+use crate::limits::{LEASE_EXPIRIES_IN_FLIGHT, LEASE_EXPIRIES_PER_PASS, LEASE_EXPIRY_PACE};
+use crate::migration::HOLD;
+use crate::raft::Leadership;
+use crate::shutdown::Shutdown;
+
+/// Ends leases until the member stops, or its state turns out to be wrong: a wrong state must not end leases.
+pub(super) async fn run(leases: Arc<Leases>, shutdown: Shutdown) {
+    let ends = async {
+        let mut led = Instant::now();
+        loop {
+            leases.until_one_is_due(&mut led).await;
+            if leases.end_some().await {
+                led = Instant::now();
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = leases.parts.fence.raised() => {}
+        () = shutdown.begun() => {}
+        () = ends => {}
+    }
+}
+
+impl Leases {
+    /// Returns when this member leads and a lease has expired. `led` is the last time at which a leader was known.
+    async fn until_one_is_due(&self, led: &mut Instant) {
+        let mut changes = self.parts.raft.leadership_changes();
+        loop {
+            let leads = self.follow_leadership(led);
+            let next = if leads { self.parts.clock.next() } else { None };
+            let now = Instant::now();
+            if next.is_some_and(|next| next <= now) {
+                return;
+            }
+            // If the leader falls silent, no notification tells of it.
+            let look = next.map_or(now + LOOK, |next| next.min(now + LOOK));
+            tokio::select! {
+                () = sleep_until(look) => {}
+                () = self.parts.clock.sooner(), if leads => {}
+                () = changes.changed() => {}
+            }
+        }
+    }
+
+    /// Whether this member leads. If there was no leader for longer than it takes to replace one, all leases are
+    /// extended by that time.
+    fn follow_leadership(&self, led: &mut Instant) -> bool {
+        let Some(leadership) = self.parts.raft.leader() else { return false };
+        let without = std::mem::replace(led, Instant::now()).elapsed();
+        if without > self.parts.outage {
+            tracing::info!(
+                ms = without.as_millis(),
+                "all leases were extended by the time without a leader"
+            );
+            self.parts.clock.forgive(without);
+        }
+        leadership.leader == self.parts.raft.own_id()
+    }
+
+    /// Ends some expired leases. Returns whether this member led all the time. Leases that could not be ended are tried
+    /// again after a while.
+    async fn end_some(&self) -> bool {
+        let Some(leadership) = self.parts.raft.own_leadership() else {
+            return false;
+        };
+        // Leadership is confirmed before any lease is taken, because entries applied meanwhile may have renewed some. A
+        // lease that was taken is offered again only after seconds.
+        let Ok(Some(view)) = self.confirm(leadership).await else {
+            tracing::debug!("leases are not ended: leadership was not confirmed");
+            tokio::time::sleep(LOOK).await;
+            return false;
+        };
+        let mut overdue = self.parts.clock.take_overdue(LEASE_EXPIRIES_PER_PASS);
+        if view.lease_terms(HOLD).is_some() {
+            let held = overdue.extract_if(.., |overdue| overdue.id != HOLD);
+            let ids: Vec<_> = held.map(|overdue| overdue.id).collect();
+            if !ids.is_empty() && !self.prolong(leadership, ids).await {
+                return false;
+            }
+        }
+        for some in overdue.chunks(LEASE_EXPIRIES_IN_FLIGHT) {
+            let begun = Instant::now();
+            let ends = some.iter().map(|overdue| self.end(leadership, *overdue));
+            if join_all(ends).await.contains(&false) {
+                return false;
+            }
+            if some.len() == LEASE_EXPIRIES_IN_FLIGHT {
+                sleep_until(begun + LEASE_EXPIRY_PACE).await;
+            }
+        }
+        true
+    }
+
+    /// Renews expired leases. Returns whether this member still leads.
+    async fn prolong(&self, leadership: Leadership, ids: Vec<LeaseId>) -> bool {
+        let command = Command::LeaseRenew(LeaseRenew { ids });
+        let proposal = codec::encode_proposal(&Proposal::internal(command));
+        self.parts.raft.write_as(leadership, proposal).await.is_ok()
+    }
+
+    /// Ends one lease. Returns whether this member still leads.
+    async fn end(&self, leadership: Leadership, overdue: Overdue) -> bool {
+        let Overdue { id, granted_at } = overdue;
+        let command = Command::LeaseExpire(LeaseExpire { id, granted_at });
+        let proposal = codec::encode_proposal(&Proposal::internal(command));
+        match self.parts.raft.write_as(leadership, proposal).await {
+            Ok(applied) => {
+                if let Err(rejection) = applied.outcome {
+                    tracing::debug!(lease = id.0, %rejection, "a lease was not ended");
+                }
+                true
+            }
+            Err(error) => {
+                tracing::debug!(lease = id.0, ?error, "a lease was not ended");
+                false
+            }
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Serves leases. Only the leader renews them and looks them up, whichever member a client asks.
+//!
+//! A member that does not lead forwards the request, and repeats it every 50 ms until it gets an answer or the request
+//! times out. This is harmless: renewing a lease twice has the same effect as renewing it once.
+
+mod expiry;
+mod remaining;
+mod renewals;
+mod to_leader;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvd_core::ids::LeaseId;
+use kvd_core::lease::deadlines::Standing;
+use kvd_core::mutants::{Mutant, active};
+use kvd_core::view::View;
+use kvd_proto::peer;
+use kvd_proto::peer::lease_time_to_live_reply::Result as Lookup;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use self::renewals::{Join, Renewed};
+use self::to_leader::Asked;
+use crate::apply::Published;
+use crate::apply::lease_clock::LeaseClock;
+use crate::error::Unavailable;
+use crate::fence::Fence;
+use crate::limits::LEASE_RENEWALS_WAITING_MAX;
+use crate::peer::pool::{Peers, within};
+use crate::quorum::reads::ReadRounds;
+use crate::raft::{Leadership, Raft};
+use crate::shutdown::Shutdown;
+
+/// Pause between two attempts to reach the leader.
+const RETRY: Duration = Duration::from_millis(50);
+
+/// How often to check for a change of leadership that no notification tells of: a leader that falls silent.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// How long a leader may take to apply the committed entries before a request fails. The leader answers only after
+/// that.
+const APPLY_LIMIT: Duration = Duration::from_secs(1);
+
+/// The parts of the member that serve leases.
+pub(crate) struct Parts {
+    pub(crate) raft: Raft,
+    pub(crate) peers: Peers,
+    pub(crate) published: Published,
+    pub(crate) reads: ReadRounds,
+    pub(crate) clock: LeaseClock,
+    pub(crate) fence: Fence,
+    /// How long a request may take.
+    pub(crate) timeout: Duration,
+    /// The longest time without a leader when a lost leader is replaced as usual.
+    pub(crate) outage: Duration,
+}
+
+/// Serves this member's leases.
+pub(crate) struct Leases {
+    parts: Parts,
+    join: mpsc::Sender<Join>,
+    to_leader: mpsc::Sender<Asked>,
+}
+
+/// A lease that was looked up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseFound {
+    /// Seconds left; negative if the lease expired but has not ended yet.
+    pub left_seconds: i64,
+    /// Seconds granted.
+    pub granted_seconds: i64,
+    /// Keys attached to the lease, if asked for.
+    pub keys: Vec<Bytes>,
+}
+
+impl Leases {
+    /// Starts to serve leases, and to end expired ones while this member leads. Renewals go to another leader from the
+    /// main runtime. Waking the callers is cheap there, unless clients have threads of their own.
+    pub(crate) fn start(parts: Parts, shutdown: Shutdown, clients: &Handle) -> Arc<Self> {
+        let (join, waiting) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
+        let (to_leader, asked) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
+        let leases = Arc::new(Self { parts, join, to_leader });
+        clients.spawn(to_leader::run(Arc::clone(&leases), asked, shutdown.clone()));
+        tokio::spawn(renewals::run(Arc::clone(&leases), waiting, shutdown.clone()));
+        tokio::spawn(expiry::run(Arc::clone(&leases), shutdown));
+        leases
+    }
+
+    /// Renews a lease. Returns the seconds granted, or zero if there is no such lease.
+    pub(crate) async fn renew(&self, id: LeaseId) -> Result<i64, Unavailable> {
+        let ask = move |leadership| async move {
+            match self.is_own(leadership) {
+                true => self.renew_here(leadership, id).await,
+                false => Ok(self.renew_there(id).await),
+            }
+        };
+        self.ask_leader(ask).await
+    }
+
+    /// Looks up a lease; `None` if there is no such lease.
+    pub(crate) async fn time_to_live(
+        &self,
+        id: LeaseId,
+        keys: bool,
+    ) -> Result<Option<LeaseFound>, Unavailable> {
+        let ask = move |leadership| async move {
+            match self.is_own(leadership) {
+                true => self.look_up_here(leadership, id, keys).await,
+                false => Ok(self.look_up_there(leadership, id, keys).await),
+            }
+        };
+        self.ask_leader(ask).await
+    }
+
+    /// Asks the current leader repeatedly, until there is an answer or the request times out.
+    async fn ask_leader<T, A>(&self, ask: impl Fn(Leadership) -> A) -> Result<T, Unavailable>
+    where
+        A: Future<Output = Result<Option<T>, Unavailable>>,
+    {
+        let deadline = Instant::now() + self.parts.timeout;
+        let mut changes = self.parts.raft.leadership_changes();
+        loop {
+            if let Some(leadership) = self.parts.raft.leader()
+                && let Ok(answer) = timeout_at(deadline, ask(leadership)).await
+                && let Some(answer) = answer?
+            {
+                return Ok(answer);
+            }
+            if Instant::now() + RETRY >= deadline {
+                let leader = self.parts.raft.leader();
+                return Err(leader.map_or(Unavailable::NoLeader, |_| Unavailable::Timeout));
+            }
+            // A change of leadership is the usual reason to try again.
+            let _sooner = timeout(RETRY, changes.changed()).await;
+        }
+    }
+
+    /// All leases that this member knows, those with the least time left first.
+    pub(crate) fn all(&self) -> Vec<LeaseId> {
+        self.parts.clock.by_time_left()
+    }
+
+    /// Renews a lease for a member that does not lead.
+    pub(crate) async fn serve_renew(&self, request: peer::LeaseRenewRequest) -> Option<i64> {
+        let leadership = self.parts.raft.own_leadership()?;
+        let renewed = self.renew_here(leadership, LeaseId(request.id));
+        timeout(self.parts.timeout, renewed).await.ok()?.ok()?
+    }
+
+    /// Renews several leases for a member that does not lead. It must ask again for an overdue one, because the others do
+    /// not wait until that one has ended.
+    pub(crate) async fn serve_renewals(
+        &self,
+        request: peer::LeaseRenewalsRequest,
+    ) -> Vec<Option<i64>> {
+        let clock = &self.parts.clock;
+        let renewals = request.ids.into_iter().map(async |id| {
+            match clock.standing(LeaseId(id), clock.now()) {
+                Standing::Overdue => None,
+                _ => self.serve_renew(peer::LeaseRenewRequest { id }).await,
+            }
+        });
+        join_all(renewals).await
+    }
+
+    /// Looks up a lease for a member that does not lead.
+    pub(crate) async fn serve_time_to_live(
+        &self,
+        request: peer::LeaseTimeToLiveRequest,
+    ) -> Option<Option<LeaseFound>> {
+        let leadership = self.parts.raft.own_leadership()?;
+        let found = self.look_up_here(leadership, LeaseId(request.id), request.keys);
+        timeout(self.parts.timeout, found).await.ok()?.ok()?
+    }
+}
+
+/// On the leader.
+impl Leases {
+    /// Renews a lease; `None` if this leadership is over. An expired lease is never revived: the renewal waits until
+    /// the lease has ended.
+    async fn renew_here(
+        &self,
+        leadership: Leadership,
+        id: LeaseId,
+    ) -> Result<Option<i64>, Unavailable> {
+        let clock = &self.parts.clock;
+        let arrived = clock.now();
+        loop {
+            match clock.standing(id, arrived) {
+                Standing::Due => match self.join(id).await? {
+                    Renewed::Granted(seconds) => return Ok(Some(seconds)),
+                    Renewed::NotLeading => return Ok(None),
+                    Renewed::Overdue => {}
+                },
+                Standing::Overdue => tokio::select! {
+                    () = clock.ended(id) => {}
+                    () = self.lost(leadership) => return Ok(None),
+                },
+                standing @ (Standing::Fresh | Standing::Unknown) => {
+                    let assumed = active(Mutant::KeepAliveUnconfirmed);
+                    if !assumed && self.confirm(leadership).await?.is_none() {
+                        return Ok(None);
+                    }
+                    let granted = clock.renew_fresh(id, arrived);
+                    if granted.is_some() {
+                        return Ok(granted);
+                    }
+                    // The lease may have been granted, or have ended, while leadership was confirmed.
+                    let unknown = clock.standing(id, arrived) == Standing::Unknown;
+                    if unknown && standing == Standing::Unknown {
+                        return Ok(Some(0));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Looks up a lease; `None` if this leadership could not be confirmed.
+    async fn look_up_here(
+        &self,
+        leadership: Leadership,
+        id: LeaseId,
+        keys: bool,
+    ) -> Result<Option<Option<LeaseFound>>, Unavailable> {
+        let Some(view) = self.confirm(leadership).await? else {
+            return Ok(None);
+        };
+        let found = self.parts.clock.left(id).map(|left| LeaseFound {
+            left_seconds: left.seconds(),
+            granted_seconds: left.ttl_seconds,
+            keys: match keys {
+                true => view.lease(id).map(|lease| lease.keys).unwrap_or_default(),
+                false => Vec::new(),
+            },
+        });
+        // If leadership changed meanwhile, the new leader may have renewed the lease.
+        match self.parts.raft.own_leadership() {
+            Some(now) if now == leadership => Ok(Some(found)),
+            _ => Err(Unavailable::LeaderChanged),
+        }
+    }
+
+    /// Has a majority confirm this leadership, and waits until this member has applied every write acknowledged before;
+    /// `None` if the leadership is over.
+    async fn confirm(&self, leadership: Leadership) -> Result<Option<View>, Unavailable> {
+        let parts = &self.parts;
+        let deadline = Instant::now() + parts.raft.round_timeout();
+        let index = match parts.reads.index(deadline).await {
+            Ok(index) => index,
+            Err(Unavailable::Stopped) => return Err(Unavailable::Stopped),
+            Err(_) => return Ok(None),
+        };
+        let applied = timeout(APPLY_LIMIT, parts.published.at_least(index)).await;
+        let view = applied.map_err(|_elapsed| Unavailable::TimeoutApplied)?;
+        // The confirmation is valid only if this member leads before and after it, in the same term.
+        Ok((parts.raft.own_leadership() == Some(leadership)).then_some(view))
+    }
+
+    /// Returns when this leadership is over, as far as this member knows.
+    async fn lost(&self, leadership: Leadership) {
+        let mut changes = self.parts.raft.leadership_changes();
+        while self.parts.raft.leader() == Some(leadership) {
+            let _sooner = timeout(LOOK, changes.changed()).await;
+        }
+    }
+
+    fn is_own(&self, leadership: Leadership) -> bool {
+        leadership.leader == self.parts.raft.own_id()
+    }
+}
+
+/// On a member that does not lead.
+impl Leases {
+    async fn look_up_there(
+        &self,
+        leadership: Leadership,
+        id: LeaseId,
+        keys: bool,
+    ) -> Option<Option<LeaseFound>> {
+        let request = peer::LeaseTimeToLiveRequest { id: id.0, keys };
+        let leader = leadership.leader;
+        let mut client = self.parts.peers.client_of(leader);
+        let request = self.parts.peers.request(leader, request);
+        let reply = tokio::select! {
+            reply = within(self.parts.timeout, client.lease_time_to_live(request)) => reply.ok()?,
+            () = self.lost(leadership) => return None,
+        };
+        match reply.result? {
+            Lookup::Found(found) => Some(Some(LeaseFound {
+                left_seconds: found.left_seconds,
+                granted_seconds: found.granted_seconds,
+                keys: found.keys,
+            })),
+            Lookup::UnknownLease(_) => Some(None),
+            Lookup::NotLeading(_) => None,
+        }
+    }
+}

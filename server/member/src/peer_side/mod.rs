@@ -1,0 +1,427 @@
+//! Serves the calls of other members. It works before Raft runs: a starting peer asks which members exist and whether
+//! its id is in use, and a peer without usable state fetches this member's state.
+
+mod fork;
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::Stream;
+use kvd_core::command::Membership;
+use kvd_core::ids::{Incarnation, Index, MemberId};
+use kvd_core::mutants::{Mutant, active};
+use kvd_core::tables::Member;
+use kvd_proto::members::ProgressReply;
+use kvd_proto::peer;
+use kvd_storage::log::RaftLog;
+use kvd_storage::space::Level;
+use kvd_telemetry::metrics::PeerMeters;
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::watch;
+use tonic::metadata::MetadataMap;
+use tonic::{Status, Streaming};
+
+use crate::agreement::verdict::disputed;
+use crate::apply::Applier;
+use crate::fatal::FatalSignal;
+use crate::fence::Fence;
+use crate::leases::Leases;
+use crate::peer::identity::{Identity, PROTOCOL, PeerCaller};
+use crate::peer::{identity, line, wire};
+use crate::quorum::progress;
+use crate::quorum::propose::Proposer;
+use crate::raft::{Incoming, Raft, SnapshotSender};
+use crate::{agreement, raft};
+
+/// The error of a member whose fence is raised: it sends nothing that comes from its state.
+const DIVERGED: &str = "the state of this member differs from the majority's";
+
+/// The parts of a member that exist before its state is open.
+pub(crate) struct Parts {
+    pub(crate) own: Identity,
+    /// A random number that distinguishes this process from another one with the same data directory.
+    pub(crate) process: u64,
+    pub(crate) log: RaftLog,
+    pub(crate) snapshot_sender: SnapshotSender,
+    pub(crate) space: watch::Receiver<Level>,
+    pub(crate) fatal: FatalSignal,
+    pub(crate) fence: Fence,
+    pub(crate) meters: PeerMeters,
+}
+
+/// Serves the calls of other members.
+pub struct PeerSide {
+    parts: Parts,
+    state: OnceLock<Applier>,
+    alone: OnceLock<Alone>,
+    running: OnceLock<Running>,
+}
+
+/// This member is the only voter since an entry that its state does not have yet.
+struct Alone {
+    since: Index,
+    /// The remaining members; all others were removed.
+    members: BTreeSet<MemberId>,
+}
+
+struct Running {
+    raft: Raft,
+    proposer: Arc<Proposer>,
+    leases: Arc<Leases>,
+    /// How long the other members may take to report their state hashes before this member accepts a snapshot.
+    telling: Duration,
+}
+
+impl PeerSide {
+    /// The peer side of a member that is just starting.
+    pub(crate) fn new(parts: Parts) -> Self {
+        Self { parts, state: OnceLock::new(), alone: OnceLock::new(), running: OnceLock::new() }
+    }
+
+    /// A random number that distinguishes this process from another one with the same data directory.
+    pub(crate) fn process(&self) -> u64 {
+        self.parts.process
+    }
+
+    /// Notes that since this entry of the log, which is still to be applied, the cluster consists of these members, and
+    /// only this one votes. So the entry is committed, and a former member that comes back must not overwrite it.
+    pub(crate) fn refuse_former_members(&self, since: Index, members: BTreeSet<MemberId>) {
+        let _set_twice = self.alone.set(Alone { since, members });
+    }
+
+    /// Counts the bytes of entries and heartbeats that come from this member.
+    pub fn received_from(&self, member: MemberId) -> Counter {
+        self.parts.meters.from(member)
+    }
+
+    /// Notes that a member closed its stream of entries or heartbeats.
+    pub fn hang_up(&self, member: MemberId) {
+        if let Some(running) = self.running.get() {
+            running.raft.hang_up(member);
+        }
+    }
+
+    /// The state is open, so peers can fetch it.
+    pub(crate) fn serve_state(&self, applier: Applier) {
+        let _set_twice = self.state.set(applier);
+    }
+
+    /// Consensus runs, so calls that need it are served.
+    pub(crate) fn serve_consensus(
+        &self,
+        raft: Raft,
+        proposer: Arc<Proposer>,
+        leases: Arc<Leases>,
+        telling: Duration,
+    ) {
+        let _set_twice = self.running.set(Running { raft, proposer, leases, telling });
+    }
+
+    /// Checks the caller's identity.
+    pub fn check(&self, metadata: &MetadataMap) -> Result<PeerCaller, Status> {
+        if identity::knows_another_directory(metadata, &self.parts.own)
+            && self.known(self.parts.own.member_id).is_none()
+        {
+            // When this member started, no other member answered the question whether its id is in use.
+            self.parts.fatal.raise(format!(
+                "member {} has already been bootstrapped with another data directory: restore that \
+                 directory, or remove the member from the cluster and add it anew",
+                self.parts.own.member_id
+            ));
+        }
+        let caller = identity::check(metadata, &self.parts.own, |id| self.known(id))?;
+        if self.removed(caller.member_id) {
+            Err(line::removed(caller.member_id))
+        } else {
+            Ok(caller)
+        }
+    }
+
+    /// The refusal for a caller that says it is a member which was removed.
+    pub fn removal(&self, metadata: &MetadataMap) -> Option<Status> {
+        let caller = self.greet(metadata).ok()?.member_id;
+        self.removed(caller).then(|| line::removed(caller))
+    }
+
+    /// The peer URLs of the members in the state, and of those in the log, which may not be applied before they voted.
+    pub fn peer_urls(&self) -> Vec<(MemberId, Vec<String>)> {
+        let view = self.state.get().map(|state| state.published().view());
+        let applied = view.iter().flat_map(|view| view.membership().1.nodes.clone());
+        applied.chain(self.running.get().into_iter().flat_map(|it| it.raft.peer_urls())).collect()
+    }
+
+    /// Checks the caller's identity, except for its data directory: a greeting peer asks for exactly that.
+    pub fn greet(&self, metadata: &MetadataMap) -> Result<PeerCaller, Status> {
+        identity::check(metadata, &self.parts.own, |_| None)
+    }
+
+    /// Tells the caller this member's identity and what it knows of the caller.
+    pub fn hello(&self, caller: PeerCaller, request: peer::HelloRequest) -> peer::HelloReply {
+        let known = self.known(caller.member_id);
+        let applied = self.state.get().map(|state| state.published().at());
+        let running = self.running.get();
+        if let Some(running) = running {
+            // Some greetings of earlier releases have no version.
+            if request.protocol_major == PROTOCOL.0 {
+                running.proposer.peers.heard_version(caller.member_id, request.protocol_minor);
+            }
+            running.proposer.peers.heard_at(caller.member_id, request.peer_urls);
+        }
+        let acknowledged = running.and_then(|own| own.raft.acknowledged_by(caller.member_id));
+        peer::HelloReply {
+            protocol_major: PROTOCOL.0,
+            protocol_minor: PROTOCOL.1,
+            member_id: self.parts.own.member_id.0,
+            incarnation: self.parts.own.incarnation.0,
+            known_incarnation: known.map_or(0, |incarnation| incarnation.0),
+            removed: self.removed(caller.member_id),
+            committed: self.parts.log.state().committed.max(applied).map(wire::to_log_id),
+            acknowledged: acknowledged.map(wire::to_log_id),
+            vote: raft::ballot(&self.parts.log),
+            process: self.parts.process,
+        }
+    }
+
+    /// Serves entries or a heartbeat from the leader.
+    pub async fn append(&self, request: peer::AppendRequest) -> Result<peer::AppendReply, Status> {
+        if !request.entries.is_empty() && *self.parts.space.borrow() == Level::Critical {
+            return Err(Status::unavailable("this member's device is full"));
+        }
+        if let Some(state) = self.state.get()
+            && let Some(fork) = fork::found(&request, state.published().at())
+            && raft::is_followed(&self.parts.log, request.vote)
+            && !active(Mutant::ForkFollowed)
+        {
+            self.parts.fatal.raise(fork.to_string());
+            return Err(Status::failed_precondition(fork.to_string()));
+        }
+        self.running()?.raft.serve_append(request).await
+    }
+
+    /// Serves a candidate's request for a vote.
+    pub async fn vote(&self, request: peer::VoteRequest) -> Result<peer::VoteReply, Status> {
+        self.running()?.raft.serve_vote(request).await
+    }
+
+    /// Serves the leader's offer to hand leadership to this member.
+    pub async fn transfer_leader(
+        &self,
+        request: peer::TransferLeaderRequest,
+    ) -> Result<peer::TransferLeaderReply, Status> {
+        if self.parts.fence.is_raised() {
+            return Ok(peer::TransferLeaderReply { refused: DIVERGED.to_owned() });
+        }
+        self.running()?.raft.serve_transfer(request).await
+    }
+
+    /// Serves proposals that a follower forwards.
+    pub async fn propose(
+        &self,
+        request: peer::ProposeRequest,
+    ) -> Result<peer::ProposeReply, Status> {
+        if self.parts.fence.is_raised() {
+            return Err(Status::failed_precondition(DIVERGED));
+        }
+        let reply = self.running()?.proposer.serve(request).await?;
+        if self.parts.fence.is_raised() {
+            // The proposals may have been applied, but answers from a wrong state are not sent.
+            return Err(Status::unavailable(DIVERGED));
+        }
+        Ok(reply)
+    }
+
+    /// Serves a change of the membership that a follower forwards.
+    pub async fn change_members(
+        &self,
+        request: peer::ChangeMembersRequest,
+    ) -> Result<peer::Outcome, Status> {
+        if self.parts.fence.is_raised() {
+            return Err(Status::failed_precondition(DIVERGED));
+        }
+        let reply = self.running()?.proposer.serve_change(request).await?;
+        if self.parts.fence.is_raised() {
+            return Err(Status::unavailable(DIVERGED));
+        }
+        Ok(reply)
+    }
+
+    /// The members of the cluster, for a member that is about to join.
+    pub fn members(&self) -> Result<peer::MembersReply, Status> {
+        let applier = self.state.get().ok_or_else(starting)?;
+        if self.parts.fence.is_raised() {
+            return Err(Status::failed_precondition(DIVERGED));
+        }
+        let view = applier.published().view();
+        let info = |(id, member): (&MemberId, &Member)| peer::MemberInfo {
+            member_id: id.0,
+            peer_urls: member.peer_urls.clone(),
+            started: member.incarnation.is_some(),
+        };
+        let members = view.members().present.iter().map(info).collect();
+        let (cluster_id, applied) = (self.parts.own.cluster_id.0, view.at().index.0);
+        Ok(peer::MembersReply { cluster_id, members, applied })
+    }
+
+    /// Tells a follower how much of the log each member has.
+    pub fn progress(&self) -> Result<ProgressReply, Status> {
+        let running = self.running()?;
+        let applier = self.state.get().ok_or_else(starting)?;
+        let told =
+            progress::seen(&running.raft, &applier.published().view(), &self.parts.snapshot_sender);
+        told.ok_or_else(|| Status::unavailable("this member does not lead"))
+    }
+
+    /// Serves a follower's request for a read index.
+    pub async fn read_index(
+        &self,
+        caller: MemberId,
+        request: peer::ReadIndexRequest,
+    ) -> Result<peer::ReadIndexReply, Status> {
+        let index = self.running()?.raft.serve_read_index(caller, request).await;
+        Ok(peer::ReadIndexReply { index: index.map_or(0, |index| index.0) })
+    }
+
+    /// Serves a follower's request to renew a lease.
+    pub async fn lease_renew(
+        &self,
+        request: peer::LeaseRenewRequest,
+    ) -> Result<peer::LeaseRenewReply, Status> {
+        let renewed = self.running()?.leases.serve_renew(request).await;
+        Ok(self.renewed(renewed))
+    }
+
+    /// Serves several renewals of a follower.
+    pub async fn lease_renewals(
+        &self,
+        request: peer::LeaseRenewalsRequest,
+    ) -> Result<peer::LeaseRenewalsReply, Status> {
+        let renewed = self.running()?.leases.serve_renewals(request).await.into_iter();
+        let renewed = renewed.map(|renewed| self.renewed(renewed)).collect();
+        Ok(peer::LeaseRenewalsReply { renewed })
+    }
+
+    fn renewed(&self, renewed: Option<i64>) -> peer::LeaseRenewReply {
+        use peer::lease_renew_reply::Result as Renewal;
+        let renewed = renewed.filter(|_| !self.parts.fence.is_raised());
+        let result = renewed.map_or(Renewal::NotLeading(true), Renewal::TtlSeconds);
+        peer::LeaseRenewReply { result: Some(result) }
+    }
+
+    /// Serves a follower's request to look up a lease.
+    pub async fn lease_time_to_live(
+        &self,
+        request: peer::LeaseTimeToLiveRequest,
+    ) -> Result<peer::LeaseTimeToLiveReply, Status> {
+        use peer::lease_time_to_live_reply::Result as Lookup;
+        let found = self.running()?.leases.serve_time_to_live(request).await;
+        let result = match found.filter(|_| !self.parts.fence.is_raised()) {
+            Some(Some(found)) => Lookup::Found(peer::LeaseFound {
+                left_seconds: found.left_seconds,
+                granted_seconds: found.granted_seconds,
+                keys: found.keys,
+            }),
+            Some(None) => Lookup::UnknownLease(true),
+            None => Lookup::NotLeading(true),
+        };
+        Ok(peer::LeaseTimeToLiveReply { result: Some(result) })
+    }
+
+    /// Receives a snapshot from the leader.
+    pub async fn install_snapshot(
+        &self,
+        leader: MemberId,
+        stream: Streaming<peer::SnapshotChunk>,
+    ) -> Result<peer::InstallSnapshotReply, Status> {
+        let incoming = Incoming::begin(stream).await?;
+        self.ensure_undisputed(leader, incoming.members()).await?;
+        self.running()?.raft.serve_snapshot(incoming).await
+    }
+
+    /// Refuses the leader's state while another member's differs from it and no majority decides which one is right: by
+    /// taking it, this member could turn the wrong state into the majority's. The members are read from the offered
+    /// snapshot, because this member is behind and may not even know the leader.
+    async fn ensure_undisputed(
+        &self,
+        leader: MemberId,
+        members: &Membership,
+    ) -> Result<(), Status> {
+        let running = self.running()?;
+        let applier = self.state.get().ok_or_else(starting)?;
+        let (peers, own) = (&running.proposer.peers, self.parts.own.member_id);
+        let nodes = members.nodes.clone();
+        let told =
+            agreement::hear(peers, own, nodes, applier, &self.parts.fence, running.telling).await;
+        if !told.contains_key(&leader) {
+            return Err(Status::unavailable(format!(
+                "{leader} does not answer with its state hashes"
+            )));
+        }
+        let Some((index, by)) = disputed(leader, &told, &members.voters) else {
+            return Ok(());
+        };
+        tracing::error!(%leader, %index, %by, "the leader's state is disputed and not taken");
+        Err(Status::failed_precondition(format!(
+            "the state of {leader} at {index} differs from that of {by}"
+        )))
+    }
+
+    /// Sends this member's state to a peer without usable state.
+    pub async fn fetch_state(
+        &self,
+        request: peer::FetchStateRequest,
+    ) -> Result<Pin<Box<dyn Stream<Item = Result<peer::SnapshotChunk, Status>> + Send>>, Status>
+    {
+        let applier = self.state.get().ok_or_else(starting)?;
+        if self.parts.fence.is_raised() {
+            return Err(Status::failed_precondition(DIVERGED));
+        }
+        let capture = applier.capture().await.map_err(Status::unavailable)?;
+        let at = capture.meta().applied.index;
+        if at.0 < request.index_min {
+            let wanted = request.index_min;
+            return Err(Status::failed_precondition(format!(
+                "the state is at {at}, before {wanted}"
+            )));
+        }
+        Ok(self.parts.snapshot_sender.stream(capture))
+    }
+
+    /// The hashes of this member's state at the indexes that all members sample.
+    pub fn state_hashes(&self) -> Result<peer::StateHashesReply, Status> {
+        let applier = self.state.get().ok_or_else(starting)?;
+        Ok(agreement::reply(&applier.samples().all(), self.parts.fence.is_raised()))
+    }
+
+    /// The point from which an incremental snapshot could extend this member's state.
+    pub fn snapshot_base(&self) -> Result<peer::SnapshotBaseReply, Status> {
+        Ok(self.running()?.raft.serve_snapshot_base())
+    }
+
+    fn running(&self) -> Result<&Running, Status> {
+        self.running.get().ok_or_else(starting)
+    }
+
+    /// The incarnation that a member published, which identifies its data directory.
+    fn known(&self, member: MemberId) -> Option<Incarnation> {
+        if active(Mutant::IncarnationUnchecked) {
+            return None;
+        }
+        let view = self.state.get()?.published().view();
+        view.members().present.get(&member)?.incarnation
+    }
+
+    /// Whether this member knows that another one was removed.
+    pub fn removed(&self, member: MemberId) -> bool {
+        let view = self.state.get().map(|state| state.published().view());
+        let applied = view.as_ref().map_or(Index(0), |view| view.at().index);
+        let alone = self.alone.get().filter(|alone| applied < alone.since);
+        view.is_some_and(|view| view.members().removed.contains(&member))
+            || alone.is_some_and(|alone| !alone.members.contains(&member))
+    }
+}
+
+fn starting() -> Status {
+    Status::unavailable("the member is starting")
+}

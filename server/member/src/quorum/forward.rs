@@ -1,0 +1,233 @@
+//! Takes clients' requests to the leader, be it this member or another one.
+//!
+//! Proposals that arrive together are sent together, because a call costs more than its contents. A call to another
+//! member has one of three results for the proposals in it: each has its own outcome, no log has any of them, or their
+//! outcome is unknown. Only in the second case are they tried again, or they could be applied twice.
+
+mod frame_line;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvd_core::codec;
+use kvd_core::ids::Index;
+use kvd_core::mutants::{Mutant, active};
+use kvd_proto::peer::not_appended::Reason;
+use kvd_proto::peer::outcome::Result as Outcome;
+use kvd_proto::peer::{self, ChangeMembersRequest, ProposeRequest};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+use tonic::{Response, Status};
+
+use self::frame_line::FrameLine;
+use super::attempt::Attempt;
+use crate::apply::Published;
+use crate::error::Unavailable;
+use crate::limits::{FORWARD_BYTES_MAX, FORWARD_PROPOSALS_MAX};
+use crate::peer::pool::{CallError, Peers, within};
+use crate::raft::{Leadership, Raft};
+
+/// Calls the leader.
+#[derive(Clone)]
+pub(crate) struct ToLeader {
+    pub(crate) raft: Raft,
+    pub(crate) peers: Peers,
+    pub(crate) published: Published,
+    /// How long to wait for an answer.
+    pub(crate) timeout: Duration,
+    /// How long to wait for the old leader's answer once another member leads; it still answers if it handed leadership
+    /// over. Without this limit, a write whose leader fell silent would wait for its whole timeout, although its
+    /// outcome is unknown either way.
+    pub(crate) last_word: Duration,
+}
+
+/// Forwards what this member's clients propose.
+pub(crate) struct Forwarder {
+    to_leader: ToLeader,
+    queue: mpsc::Sender<Handed>,
+}
+
+/// A proposal whose caller waits for the outcome.
+struct Handed {
+    proposal: Bytes,
+    answer: oneshot::Sender<Attempt>,
+}
+
+impl Forwarder {
+    /// Starts the task that gathers proposals, on the main runtime. Waking the callers is cheap there, unless clients
+    /// have threads of their own.
+    pub(crate) fn start(to_leader: ToLeader, clients: &Handle) -> Self {
+        let (queue, handed) = mpsc::channel(FORWARD_PROPOSALS_MAX);
+        clients.spawn(gather(to_leader.clone(), handed));
+        Self { to_leader, queue }
+    }
+
+    /// Has the leader append a proposal, and waits until its outcome is visible here too.
+    pub(crate) async fn propose(&self, proposal: Bytes) -> Attempt {
+        let (answer, attempt) = oneshot::channel();
+        if self.queue.send(Handed { proposal, answer }).await.is_err() {
+            return Attempt::Refused(Unavailable::Stopped);
+        }
+        attempt.await.unwrap_or(Attempt::Unknown)
+    }
+
+    /// Has the leader change the membership.
+    pub(crate) async fn change(
+        &self,
+        leadership: Leadership,
+        change: ChangeMembersRequest,
+    ) -> Attempt {
+        let to_leader = &self.to_leader;
+        let request = to_leader.peers.request(leadership.leader, change);
+        let mut leader = to_leader.peers.client_of(leadership.leader);
+        let answer = to_leader.answer(leadership, leader.change_members(request)).await;
+        answer.map_or_else(Into::into, from_outcome)
+    }
+}
+
+/// Sends waiting proposals at once. Those that arrive meanwhile go next, and do not wait for the answer to the ones
+/// before. They go on a connection for frames once there is one to the leader, and as a call until then.
+async fn gather(to_leader: ToLeader, mut handed: mpsc::Receiver<Handed>) {
+    let mut line = FrameLine::new(to_leader.clone());
+    loop {
+        let first = tokio::select! {
+            biased;
+            () = line.serve() => continue,
+            first = handed.recv() => match first {
+                Some(first) => first,
+                None => return,
+            },
+        };
+        let mut bytes = first.proposal.len();
+        let mut together = vec![first];
+        while bytes < FORWARD_BYTES_MAX
+            && together.len() < FORWARD_PROPOSALS_MAX
+            && let Ok(next) = handed.try_recv()
+        {
+            bytes += next.proposal.len();
+            together.push(next);
+        }
+        if let Err(together) = line.take(together) {
+            let to_leader = to_leader.clone();
+            tokio::spawn(async move { to_leader.propose(together).await });
+        }
+    }
+}
+
+impl ToLeader {
+    async fn propose(&self, together: Vec<Handed>) {
+        let proposals = together.iter().map(|handed| handed.proposal.clone()).collect();
+        let attempts = self.append(proposals).await;
+        self.settle(together, attempts).await;
+    }
+
+    /// Answers the callers, once what was applied is visible here.
+    async fn settle(&self, together: Vec<Handed>, attempts: Result<Vec<Attempt>, Failed>) {
+        let mut attempts = match attempts {
+            Ok(attempts) => attempts,
+            Err(failed) => together.iter().map(|_| failed.into()).collect(),
+        };
+        // A client that was told of its write must be able to read it here. All callers wait for the last entry, so
+        // that they are woken once. Each caller has an earlier deadline than this one.
+        let last = attempts.iter().filter_map(applied_at).max().unwrap_or_default();
+        let visible = timeout(self.timeout, self.published.visible(last));
+        tokio::select! {
+            biased;
+            _callers_have_deadlines = visible => {}
+            // The rest will never be visible here, because the others send no entries to a removed member.
+            () = self.peers.told_removed() => {
+                let applied = self.published.applied();
+                for attempt in &mut attempts {
+                    if applied_at(attempt).is_some_and(|at| at > applied) {
+                        *attempt = Attempt::Refused(Unavailable::Stopped);
+                    }
+                }
+            }
+        }
+        // Outcomes that the leader left out are unknown.
+        attempts.resize_with(together.len(), || Attempt::Unknown);
+        for (handed, attempt) in together.into_iter().zip(attempts) {
+            let _gave_up = handed.answer.send(attempt);
+        }
+    }
+
+    async fn append(&self, proposals: Vec<Bytes>) -> Result<Vec<Attempt>, Failed> {
+        let leadership = self.raft.leader().ok_or(Failed::NotAppended)?;
+        if leadership.leader == self.raft.own_id() {
+            let written = self.raft.write(proposals).await.into_iter();
+            return Ok(written.map(Attempt::from).collect());
+        }
+        let request = self.peers.request(leadership.leader, ProposeRequest { proposals });
+        let mut leader = self.peers.client_of(leadership.leader);
+        let reply = self.answer(leadership, leader.propose(request)).await?;
+        Ok(reply.outcomes.into_iter().map(from_outcome).collect())
+    }
+
+    /// Waits for the leader's answer, as long as that member may still lead.
+    async fn answer<T>(
+        &self,
+        leadership: Leadership,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, Failed> {
+        let answer = tokio::select! {
+            biased;
+            answer = within(self.timeout, call) => answer,
+            () = self.raft.superseded(leadership, self.last_word) => return Err(Failed::Unknown),
+        };
+        answer.map_err(Failed::from)
+    }
+}
+
+/// The entry of an attempt that was applied.
+fn applied_at(attempt: &Attempt) -> Option<Index> {
+    match attempt {
+        Attempt::Applied(applied) => Some(applied.log_id.index),
+        _ => None,
+    }
+}
+
+/// The possible effect of a failed call.
+#[derive(Clone, Copy)]
+enum Failed {
+    /// The leader did not append it.
+    NotAppended,
+    /// The leader may have appended it, or may still do so.
+    Unknown,
+}
+
+impl From<CallError> for Failed {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::NotSent(_) | CallError::Refused(_) => Self::NotAppended,
+            CallError::NoAnswer(_) if active(Mutant::ForwardRetried) => Self::NotAppended,
+            CallError::NoAnswer(_) => Self::Unknown,
+        }
+    }
+}
+
+impl From<Failed> for Attempt {
+    fn from(failed: Failed) -> Self {
+        match failed {
+            Failed::NotAppended => Self::NotAppended,
+            Failed::Unknown => Self::Unknown,
+        }
+    }
+}
+
+fn from_outcome(outcome: peer::Outcome) -> Attempt {
+    match outcome.result {
+        Some(Outcome::Applied(applied)) => match codec::decode_outcome(applied) {
+            Ok(applied) => Attempt::Applied(applied),
+            // It was applied, but the answer cannot be decoded.
+            Err(_malformed) => Attempt::Unknown,
+        },
+        Some(Outcome::NotAppended(refusal)) => match refusal.reason() {
+            Reason::NotLeader | Reason::Stopped => Attempt::NotAppended,
+            Reason::TooManyRequests => Attempt::Refused(Unavailable::TooManyRequests),
+            Reason::NoSpace => Attempt::Refused(Unavailable::NoSpace),
+            Reason::Unhealthy => Attempt::Refused(Unavailable::Unhealthy),
+        },
+        Some(Outcome::Unknown(_)) | None => Attempt::Unknown,
+    }
+}

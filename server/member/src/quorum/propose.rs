@@ -1,0 +1,293 @@
+//! Writes: admission, forwarding to the leader, and the wait until the result is visible here.
+//!
+//! A proposal is tried again only if certainly no log has it, or it could be applied twice. The client gets its answer
+//! only after this member's own View has reached the entry, wherever it was proposed. So the client can read its write
+//! here, as in etcd, which answers after the local apply.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvd_core::codec;
+use kvd_core::command::Proposal;
+use kvd_core::members::Rules;
+use kvd_core::outcome::{Applied, Rejection};
+use kvd_proto::peer::not_appended::Reason;
+use kvd_proto::peer::outcome::Result as Reply;
+use kvd_proto::peer::{NotAppended, Outcome, ProposeReply, ProposeRequest};
+use kvd_storage::space::Level;
+use kvd_telemetry::traces::Traces;
+use prost::Message as _;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Status;
+
+use super::attempt::Attempt;
+use super::forward::Forwarder;
+use crate::apply::Published;
+use crate::budget::holding;
+use crate::error::{RequestError, Unavailable};
+use crate::limits::{APPLY_GAP_MAX, PEER_MESSAGE_BYTES_MAX, PROPOSAL_BYTES_IN_FLIGHT_MAX};
+use crate::peer::pool::Peers;
+use crate::raft::{Leadership, Raft, WriteError};
+
+/// Pause before a proposal that no log has is tried again, unless leadership changes sooner.
+const RETRY: Duration = Duration::from_millis(10);
+
+/// Proposes on behalf of this member's clients, and of the other members' clients when this member leads.
+pub(crate) struct Proposer {
+    pub(crate) raft: Raft,
+    pub(crate) peers: Peers,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) published: Published,
+    /// The most bytes of an encoded proposal; etcd's `--max-request-bytes`.
+    pub(crate) request_bytes_max: usize,
+    /// Which changes of the membership are allowed.
+    pub(crate) rules: Rules,
+    /// How long a request may take: 5 s and two election timeouts, etcd's ReqTimeout.
+    pub(crate) timeout: Duration,
+    /// How much free space this member's disk has.
+    pub(crate) space: watch::Receiver<Level>,
+    pub(crate) in_flight: Semaphore,
+    pub(crate) counters: Counters,
+    pub(crate) traces: Traces,
+}
+
+/// Counts proposals, for the metrics.
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) pending: AtomicU64,
+    pub(crate) failed: AtomicU64,
+}
+
+/// Counts one proposal as pending until it is answered or its client gives up.
+struct Pending<'a>(&'a AtomicU64);
+
+impl<'a> Pending<'a> {
+    fn new(pending: &'a AtomicU64) -> Self {
+        pending.fetch_add(1, Ordering::Relaxed);
+        Self(pending)
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Proposer {
+    /// Limits the bytes of proposals in flight.
+    pub(crate) fn admission() -> Semaphore {
+        Semaphore::new(PROPOSAL_BYTES_IN_FLIGHT_MAX)
+    }
+
+    /// Encodes a proposal, unless it is too large.
+    pub(crate) fn encode(&self, proposal: &Proposal) -> Result<Bytes, Rejection> {
+        let proposal = codec::encode_proposal(proposal);
+        if proposal.len() > self.request_bytes_max {
+            return Err(Rejection::RequestTooLarge);
+        }
+        Ok(proposal)
+    }
+
+    /// Proposes a command, and waits until its result is visible here. A command with a request id is applied once,
+    /// however often it is proposed.
+    pub(crate) async fn propose(&self, proposal: Bytes) -> Result<Applied, RequestError> {
+        let pending = Pending::new(&self.counters.pending);
+        let result = self.propose_encoded(proposal).await;
+        drop(pending);
+        if result.is_err() {
+            self.counters.failed.fetch_add(1, Ordering::Relaxed);
+        }
+        let applied = result?;
+        match applied.outcome {
+            Err(rejection) => Err(rejection.into()),
+            Ok(_) => Ok(applied),
+        }
+    }
+
+    async fn propose_encoded(&self, proposal: Bytes) -> Result<Applied, Unavailable> {
+        self.check_gap()?;
+        let deadline = Instant::now() + self.timeout;
+        let _permit = timeout_at(deadline, self.permit(proposal.len()))
+            .await
+            .map_err(|_elapsed| Unavailable::TooManyRequests)??;
+        self.until_applied(deadline, || self.forwarder.propose(proposal.clone())).await
+    }
+
+    /// Repeats the attempt until the leader has applied the request.
+    pub(crate) async fn until_applied<A: Future<Output = Attempt>>(
+        &self,
+        deadline: Instant,
+        attempt: impl Fn() -> A,
+    ) -> Result<Applied, Unavailable> {
+        let (before, mut changes) = (self.raft.leader(), None);
+        loop {
+            match timeout_at(deadline, attempt()).await {
+                Ok(Attempt::Applied(applied)) => return Ok(applied),
+                Ok(Attempt::Unknown) => return Err(Unavailable::TimeoutLeaderFail),
+                Ok(Attempt::Refused(unavailable)) => return Err(unavailable),
+                Ok(Attempt::NotAppended) if self.peers.is_removed() => {
+                    return Err(Unavailable::Stopped);
+                }
+                Ok(Attempt::NotAppended) => {}
+                Err(_elapsed) => return Err(self.timed_out(before)),
+            }
+            // A change of leadership is the usual reason to try again; the timeout covers other reasons.
+            let changes = changes.get_or_insert_with(|| self.raft.leadership_changes());
+            let _sooner = Box::pin(timeout(RETRY, changes.changed())).await;
+            // This check comes last: an attempt without enough time left would be reported as one that a log may have.
+            if Instant::now() + RETRY >= deadline {
+                return Err(Unavailable::DeadlineExceeded);
+            }
+        }
+    }
+
+    /// Answers a member that forwarded proposals. Only the leader does this; it never forwards them again.
+    ///
+    /// Proposals that this member cannot decode are refused: once in the log, such an entry would stop every member
+    /// that applies it. Its first byte could also be taken for another kind of entry, as the encoded membership starts
+    /// with a byte of its own.
+    pub(crate) async fn serve(&self, request: ProposeRequest) -> Result<ProposeReply, Status> {
+        let is_full = *self.space.borrow() <= Level::Low;
+        let _steps = self.traces.steps("propose", &request.proposals);
+        let mut proposals = Vec::with_capacity(request.proposals.len());
+        let mut refused = Vec::with_capacity(request.proposals.len());
+        for proposal in request.proposals {
+            let read = codec::decode_proposal(proposal.clone())
+                .map_err(|error| Status::invalid_argument(format!("proposal: {error}")))?;
+            refused.push(is_full && read.command.grows());
+            if !refused.last().is_some_and(|refused| *refused) {
+                proposals.push(proposal);
+            }
+        }
+        let mut written = self.serve_here(proposals).await.into_iter();
+        let outcome = |refused| match refused {
+            true => refusal(Reason::NoSpace),
+            false => written.next().unwrap_or_else(unknown),
+        };
+        let reply = ProposeReply { outcomes: refused.into_iter().map(outcome).collect() };
+        Ok(fit(reply, PEER_MESSAGE_BYTES_MAX))
+    }
+
+    /// Admits no more proposals, and waits until those from other members are answered: if consensus ended before, the
+    /// answer would have to be that the outcome is unknown. Later proposals are refused, and their senders try the new
+    /// leader.
+    pub(crate) async fn finish(&self) {
+        let all = self.permit(PROPOSAL_BYTES_IN_FLIGHT_MAX);
+        // Without a majority there is no answer, so the wait is limited.
+        let _answered = timeout(self.raft.round_timeout(), all).await;
+        self.in_flight.close();
+    }
+
+    async fn serve_here(&self, proposals: Vec<Bytes>) -> Vec<Outcome> {
+        let refuse = |reason| proposals.iter().map(|_| refusal(reason)).collect();
+        if self.check_gap().is_err() {
+            return refuse(Reason::TooManyRequests);
+        }
+        let Ok(_permit) = self.permit(proposals.iter().map(Bytes::len).sum()).await else {
+            return refuse(Reason::Stopped);
+        };
+        let written = self.raft.write(proposals).await.into_iter();
+        let outcomes = written.map(|written| match written {
+            Ok(applied) => outcome_of(&applied),
+            Err(WriteError::NotAppended) => refusal(Reason::NotLeader),
+            Err(WriteError::Unknown | WriteError::Stopped) => unknown(),
+        });
+        outcomes.collect()
+    }
+
+    /// Refuses if too many entries are committed but not applied: another one would only wait longer.
+    fn check_gap(&self) -> Result<(), Unavailable> {
+        let gap = self.raft.committed().0.saturating_sub(self.published.applied().0);
+        if gap > APPLY_GAP_MAX { Err(Unavailable::TooManyRequests) } else { Ok(()) }
+    }
+
+    async fn permit(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, Unavailable> {
+        let bytes = u32::try_from(bytes.min(PROPOSAL_BYTES_IN_FLIGHT_MAX)).unwrap_or(u32::MAX);
+        self.in_flight.acquire_many(bytes).await.map_err(|_closed| Unavailable::Stopped)
+    }
+
+    /// Which of etcd's three timeout errors fits. Clients tell errors by their text.
+    pub(crate) fn timed_out(&self, before: Option<Leadership>) -> Unavailable {
+        match (before, self.raft.leader()) {
+            (_, None) => Unavailable::TimeoutConnectionLost,
+            (before, now) if before != now => Unavailable::TimeoutLeaderFail,
+            _ => Unavailable::Timeout,
+        }
+    }
+}
+
+pub(crate) fn refusal(reason: Reason) -> Outcome {
+    Outcome { result: Some(Reply::NotAppended(NotAppended { reason: reason.into() })) }
+}
+
+fn unknown() -> Outcome {
+    Outcome { result: Some(Reply::Unknown(true)) }
+}
+
+fn outcome_of(applied: &Applied) -> Outcome {
+    let mut encoded = codec::encode_outcome(applied);
+    if applied.hold.0.is_some() {
+        encoded = holding(encoded, applied.hold.clone());
+    }
+    Outcome { result: Some(Reply::Applied(encoded)) }
+}
+
+/// Leaves out the largest answers if one message cannot hold all of them. Otherwise the whole message would fail, and
+/// every outcome with it.
+fn fit(mut reply: ProposeReply, bytes_max: usize) -> ProposeReply {
+    for _ in 0..reply.outcomes.len() {
+        if reply.encoded_len() <= bytes_max {
+            break;
+        }
+        if let Some(largest) = reply.outcomes.iter_mut().max_by_key(|one| one.encoded_len()) {
+            *largest = without_answer(largest);
+        }
+    }
+    reply
+}
+
+/// Keeps only the revision at which the write was applied.
+fn without_answer(outcome: &Outcome) -> Outcome {
+    let Some(Reply::Applied(applied)) = &outcome.result else { return unknown() };
+    let Ok(mut applied) = codec::decode_outcome(applied.clone()) else { return unknown() };
+    applied.drop_answer();
+    outcome_of(&applied)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_core::event::KeyValue;
+    use kvd_core::ids::{LogId, Revision};
+    use kvd_core::outcome::{DeleteAnswer, Response};
+
+    use super::*;
+
+    /// The outcome of a delete that returns a value of this size.
+    fn deleted(revision: i64, value_bytes: usize) -> Outcome {
+        let kv = KeyValue { value: vec![b'v'; value_bytes].into(), ..KeyValue::default() };
+        let answer = DeleteAnswer { deleted: 1, prev_kvs: vec![kv] };
+        let (at, revision) = (LogId::default(), Revision(revision));
+        let outcome = Ok(Response::DeleteRange(answer));
+        outcome_of(&Applied { outcome, ..Applied::refused(at, revision, Rejection::Corrupt) })
+    }
+
+    #[test]
+    fn an_answer_that_is_too_large_takes_no_other_with_it() {
+        let outcomes = vec![deleted(1, 10), deleted(2, 900), deleted(3, 400), unknown()];
+        let whole = ProposeReply { outcomes };
+        assert_eq!(fit(whole.clone(), 2000), whole);
+        let fitting = fit(whole.clone(), 1000);
+        assert!(fitting.encoded_len() <= 1000);
+        for at in [0, 2, 3] {
+            assert_eq!(fitting.outcomes[at], whole.outcomes[at]);
+        }
+        let Some(Reply::Applied(applied)) = &fitting.outcomes[1].result else {
+            panic!("it was applied");
+        };
+        let applied = codec::decode_outcome(applied.clone()).unwrap();
+        assert_eq!(applied.outcome, Err(Rejection::AnswerNotKept { revision: Revision(2) }));
+    }
+}

@@ -1,0 +1,151 @@
+//! Linearizable reads by ReadIndex: a majority confirms that the leader still leads. One round is in flight and one is
+//! gathering; all waiting readers share them. No clock is trusted to tell who leads.
+//!
+//! A reader joins the round that has not started yet, so its index was confirmed after the read began. If a round
+//! fails, it fails for all its readers. A reader that tries again joins a new round and never reuses an index, which
+//! could miss writes.
+
+use std::time::Duration;
+
+use kvd_core::ids::{Index, MemberId};
+use kvd_core::mutants::{Mutant, active};
+use kvd_proto::peer::{ReadIndexReply, ReadIndexRequest};
+use kvd_telemetry::metrics::ReadMeters;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+use tonic::Response;
+
+use crate::error::Unavailable;
+use crate::peer::pool::Peers;
+use crate::peer::questions::Questions;
+use crate::peer::upgrade::READS;
+use crate::raft::{Leadership, Raft};
+
+/// Readers that may wait for a round to start; more wait to be let in.
+const WAITING_MAX: usize = 65_536;
+
+/// Pause between two failed rounds, so that a dead leader is not asked in a tight loop.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// A read that waits longer for its index counts as slow; etcd asks its leader again after that time.
+const SLOW: Duration = Duration::from_millis(500);
+
+/// Hands out read indexes; clones share the rounds.
+#[derive(Clone)]
+pub(crate) struct ReadRounds {
+    join: mpsc::Sender<oneshot::Sender<Option<Index>>>,
+    raft: Raft,
+    peers: Peers,
+    meters: ReadMeters,
+}
+
+impl ReadRounds {
+    /// Starts the task that runs the rounds, on the main runtime. Waking the readers is cheap there, unless clients have
+    /// threads of their own.
+    pub(crate) fn start(raft: Raft, peers: Peers, meters: ReadMeters, clients: &Handle) -> Self {
+        let (join, waiting) = mpsc::channel(WAITING_MAX);
+        let questions = Questions::new(peers.clone(), READS);
+        let driver = Driver { raft: raft.clone(), peers: peers.clone(), questions };
+        clients.spawn(driver.run(waiting));
+        Self { join, raft, peers, meters }
+    }
+
+    /// An index that covers every write acknowledged before the call.
+    pub(crate) async fn index(&self, deadline: Instant) -> Result<Index, Unavailable> {
+        let begun = Instant::now();
+        let index = self.confirmed(deadline).await;
+        if index.is_err() {
+            self.meters.failed.inc();
+        } else if begun.elapsed() > SLOW {
+            self.meters.slow.inc();
+        }
+        index
+    }
+
+    async fn confirmed(&self, deadline: Instant) -> Result<Index, Unavailable> {
+        let before = self.raft.leader();
+        let mut changes = None;
+        loop {
+            match tokio::time::timeout_at(deadline, self.one_round()).await {
+                Ok(Ok(Some(index))) => return Ok(index),
+                Ok(Ok(None)) if active(Mutant::ReadIndexReused) => {
+                    return Ok(self.raft.committed());
+                }
+                Ok(Ok(None)) if self.peers.is_removed() => return Err(Unavailable::Stopped),
+                Ok(Ok(None)) => {}
+                Ok(Err(stopped)) => return Err(stopped),
+                Err(_elapsed) => return Err(Unavailable::Timeout),
+            }
+            if changed(before, self.raft.leader()) {
+                return Err(Unavailable::LeaderChanged);
+            }
+            let pause = Instant::now() + RETRY;
+            if pause >= deadline {
+                return Err(Unavailable::Timeout);
+            }
+            // A change of leadership ends the pause early.
+            let changes = changes.get_or_insert_with(|| self.raft.leadership_changes());
+            let _sooner = Box::pin(tokio::time::timeout_at(pause, changes.changed())).await;
+        }
+    }
+
+    async fn one_round(&self) -> Result<Option<Index>, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        self.join.send(sender).await.map_err(|_closed| Unavailable::Stopped)?;
+        receiver.await.map_err(|_closed| Unavailable::Stopped)
+    }
+}
+
+/// Whether another leader took over while a read waited. The read then ends with an error on which clients try again.
+fn changed(before: Option<Leadership>, now: Option<Leadership>) -> bool {
+    matches!((before, now), (Some(before), Some(now)) if before != now)
+}
+
+struct Driver {
+    raft: Raft,
+    peers: Peers,
+    questions: Questions,
+}
+
+impl Driver {
+    async fn run(mut self, mut waiting: mpsc::Receiver<oneshot::Sender<Option<Index>>>) {
+        let mut round = Vec::new();
+        while waiting.recv_many(&mut round, WAITING_MAX).await > 0 {
+            let index = self.read_index().await;
+            if active(Mutant::RoundJoinedLate) {
+                // Long enough for writes to be acknowledged in between.
+                tokio::time::sleep(RETRY).await;
+                round.extend(std::iter::from_fn(|| waiting.try_recv().ok()));
+            }
+            for reader in round.drain(..) {
+                let _reader_gone = reader.send(index);
+            }
+        }
+    }
+
+    async fn read_index(&mut self) -> Option<Index> {
+        let leadership = self.raft.leader()?;
+        if leadership.leader == self.raft.own_id() {
+            return self.raft.read_index().await;
+        }
+        let (raft, limit) = (self.raft.clone(), self.raft.round_timeout());
+        // A lost leader does not answer. Once another member leads, an answer of the old leader is worthless.
+        let reply = tokio::select! {
+            biased;
+            reply = tokio::time::timeout(limit, self.ask(leadership.leader)) => reply.ok()??,
+            () = raft.superseded(leadership, Duration::ZERO) => return None,
+        };
+        (reply.index > 0).then_some(Index(reply.index))
+    }
+
+    async fn ask(&mut self, leader: MemberId) -> Option<ReadIndexReply> {
+        let request = ReadIndexRequest { follows: self.raft.followed() };
+        if let Some(reply) = self.questions.ask(leader, &request).await.ok()? {
+            return Some(reply);
+        }
+        let request = self.peers.request(leader, request);
+        let answer = self.peers.client_of(leader).read_index(request).await;
+        answer.ok().map(Response::into_inner)
+    }
+}

@@ -1,0 +1,239 @@
+//! Compares the states of all members, all the time: a difference that is found late has spread. Each member asks all
+//! others for the hashes of their states at common indexes, and judges by itself.
+//!
+//! A member whose state differs from that of a majority of voters raises its fence, notes on disk that its state is
+//! wrong, hands leadership over, and asks to be restarted. At the restart it fetches the state of a member of the
+//! majority. Its log and its vote are right, and stay. The other members log which member is wrong. Without a majority
+//! no member is rebuilt, and the CORRUPT alarm stops all writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_core::command::{AlarmChange, AlarmKind, Command};
+use kvd_core::ids::MemberId;
+use kvd_storage::datadir::Divergence;
+use tokio::time::Instant;
+
+use crate::Caller;
+use crate::agreement::hear;
+use crate::agreement::verdict::{Odd, Split, Told, Value, Verdict, is_unanimous, judge};
+use crate::limits::{STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX, STATE_UNDECIDED_MAX};
+use crate::node::Node;
+use crate::shutdown::Shutdown;
+use crate::stores::Stores;
+
+/// Compares until the member stops, or finds that its own state is wrong.
+pub(crate) async fn compare(node: Arc<Node>, stores: Arc<dyn Stores>, shutdown: Shutdown) {
+    let interval = node.limits.state_compare_interval;
+    let mut comparison = Comparison::new(node, stores);
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(interval) => {}
+            () = shutdown.begun() => return,
+        }
+        let node = &comparison.node;
+        let own = node.own.member_id;
+        let members = node.view().membership().1.nodes.clone();
+        let peers = &node.proposer.peers;
+        let told = hear(peers, own, members, &node.applier, &node.fence, interval).await;
+        let membership = node.view().membership().1.clone();
+        let mut verdict = judge(&told, &membership.voters);
+        if let Some(odd) = verdict.odd.remove(&own) {
+            comparison.step_aside(&odd).await;
+            return comparison.stay_aside(interval, &shutdown).await;
+        }
+        comparison.name_the_odd(&told, &verdict);
+        comparison.consider_alarm(&verdict).await;
+        if is_unanimous(&told, &membership.voters, &verdict) {
+            // The majority only answered late, or an operator repaired the other members: writes may continue.
+            comparison.set_alarm(false).await;
+        }
+        let compared = |told: &Told| told.samples.iter().any(|at| Some(at.index) == verdict.agreed);
+        comparison.consider_forgetting(told.get(&own).is_some_and(compared)).await;
+    }
+}
+
+/// This member's comparison with the others.
+struct Comparison {
+    node: Arc<Node>,
+    stores: Arc<dyn Stores>,
+    /// Since when a difference cannot be decided because a voter is silent.
+    undecided_since: Option<Instant>,
+    /// Whether the difference without a majority was logged.
+    split_is_told: bool,
+    /// Since when this member has agreed with a majority.
+    agrees_since: Option<Instant>,
+}
+
+impl Comparison {
+    fn new(node: Arc<Node>, stores: Arc<dyn Stores>) -> Self {
+        let (undecided_since, agrees_since) = (None, None);
+        Self { node, stores, undecided_since, split_is_told: false, agrees_since }
+    }
+
+    /// Takes this member out of service, because its state differs from the majority's.
+    async fn step_aside(&self, odd: &Odd) {
+        let node = &self.node;
+        tracing::error!(
+            member = %node.own.member_id, index = %odd.index, own = text(&odd.own),
+            majority = text(&odd.others), members = ids(&odd.majority),
+            "the state of this member differs from the majority's: it is not served any more"
+        );
+        node.fence.raise();
+        node.raft.stand_down();
+        // Leadership is handed over at the same time as the note is written: otherwise a disk that hangs would keep it
+        // here, while the others wait.
+        let (noted, ()) = tokio::join!(self.note(odd.majority.clone()), node.drain());
+        match noted {
+            Ok(noted) if noted.rebuilds <= STATE_REBUILDS_MAX => {
+                tracing::warn!(attempt = noted.rebuilds, "the state is fetched from the majority");
+                // The samples are lost when the process ends. So it waits until the other members have compared them,
+                // and logged which member is wrong.
+                tokio::time::sleep(2 * node.limits.state_compare_interval).await;
+                node.fence.ask_for_rebuild();
+            }
+            Ok(noted) => tracing::error!(
+                rebuilds = noted.rebuilds - 1,
+                "the state differs again and again: this member stays out of service; examine its \
+                 memory and its disk, or move it to another machine. A restart fetches the \
+                 state once more"
+            ),
+            Err(reason) => tracing::error!(
+                reason,
+                "could not note on disk that the state is wrong: this member stays out of \
+                 service; check its disk and restart it"
+            ),
+        }
+    }
+
+    /// Keeps trying to hand leadership over until another member takes it: a fenced leader refuses the writes of the
+    /// whole cluster.
+    async fn stay_aside(&self, interval: Duration, shutdown: &Shutdown) {
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(interval) => self.node.drain().await,
+                () = shutdown.begun() => return,
+            }
+        }
+    }
+
+    /// Notes on disk that the state is wrong, and which members have the right one.
+    async fn note(&self, majority: Vec<MemberId>) -> Result<Divergence, String> {
+        let stores = Arc::clone(&self.stores);
+        let note = move || {
+            let before = stores.divergence().map_err(|error| error.to_string())?;
+            let rebuilds = before.rebuilds.saturating_add(1);
+            let noted = Divergence { fetch_from: majority, rebuilds };
+            stores.note_divergence(&noted).map_err(|error| error.to_string())?;
+            Ok(noted)
+        };
+        self.node.readers.run(note).await.ok_or("the readers have stopped")?
+    }
+
+    /// Logs once for each member that its state is wrong, and once that it is right again.
+    fn name_the_odd(&self, told: &BTreeMap<MemberId, Told>, verdict: &Verdict) {
+        let mut known = self.node.odd_members();
+        for (id, odd) in verdict.odd.iter().filter(|(id, _)| !known.contains(id)) {
+            tracing::error!(
+                member = %id, name = self.node.name_of(*id), index = %odd.index, own = text(&odd.own),
+                majority = text(&odd.others), members = ids(&odd.majority),
+                "the state of another member differs from the majority's"
+            );
+        }
+        let is_odd = |id: &MemberId| {
+            verdict.odd.contains_key(id) || told.get(id).is_some_and(|told| told.fenced)
+        };
+        // The result for silent members does not change.
+        let still: BTreeSet<MemberId> =
+            known.iter().filter(|id| !told.contains_key(id) || is_odd(id)).copied().collect();
+        for id in known.difference(&still) {
+            let name = self.node.name_of(*id);
+            tracing::info!(member = %id, name, "the state of the other member is the majority's again");
+        }
+        *known = still;
+        known.extend(told.keys().filter(|id| is_odd(id)));
+    }
+
+    /// Stops all writes, as leader, if no majority decides which state is right.
+    async fn consider_alarm(&mut self, verdict: &Verdict) {
+        let now = Instant::now();
+        let since = match verdict.undecided {
+            Some(_) => Some(*self.undecided_since.get_or_insert(now)),
+            None => None,
+        };
+        self.undecided_since = since;
+        let waited = since.is_some_and(|since| now - since >= STATE_UNDECIDED_MAX);
+        let overdue = verdict.undecided.as_ref().filter(|_| waited);
+        let Some(split) = verdict.split.as_ref().or(overdue) else {
+            self.split_is_told = false;
+            return;
+        };
+        if !std::mem::replace(&mut self.split_is_told, true) {
+            tracing::error!(
+                index = %split.index, sides = sides(split),
+                "the states of the members differ and no majority says which one is right: alarm \
+                 CORRUPT; find out which member is right, stop the others, move CURRENT out of \
+                 their member folders and start them"
+            );
+        }
+        self.set_alarm(true).await;
+    }
+
+    /// Raises or clears the alarm that names no member. Only the leader does.
+    async fn set_alarm(&self, raise: bool) {
+        let node = &self.node;
+        let is_raised = node.view().alarms().contains(&(MemberId(0), AlarmKind::Corrupt));
+        if is_raised == raise || node.leader() != Some(node.own.member_id) {
+            return;
+        }
+        let alarm = AlarmChange { raise, member: MemberId(0), kind: AlarmKind::Corrupt };
+        match node.write(&Caller::OWN, Command::Alarm(alarm)).await {
+            Ok(_) => tracing::warn!(raise, "alarm CORRUPT"),
+            Err(error) => tracing::warn!(%error, raise, "the alarm could not be changed yet"),
+        }
+    }
+
+    /// Forgets the rebuilds of a member that has agreed with the majority for long enough, so that it may be rebuilt as
+    /// often again.
+    async fn consider_forgetting(&mut self, agrees: bool) {
+        if !agrees {
+            self.agrees_since = None;
+            return;
+        }
+        let now = Instant::now();
+        let since = *self.agrees_since.get_or_insert(now);
+        if now - since < STATE_REBUILDS_FORGOTTEN_AFTER {
+            return;
+        }
+        self.agrees_since = Some(now);
+        let stores = Arc::clone(&self.stores);
+        let forget = move || match stores.divergence() {
+            Ok(noted) if noted.rebuilds > 0 => stores.note_divergence(&Divergence::default()),
+            other => other.map(|_nothing_noted| ()),
+        };
+        if let Some(Err(error)) = self.node.readers.run(forget).await {
+            tracing::warn!(%error, "could not note on disk that the state is right");
+        }
+    }
+}
+
+fn text((hash, revision, compacted): &Value) -> String {
+    let compacted = compacted.map_or(-1, |compacted| compacted.0);
+    let (live, history) = (hash.live, hash.history);
+    format!("live {live:016x}, history {history:016x}, revision {revision}, compacted {compacted}")
+}
+
+fn ids(members: &[MemberId]) -> String {
+    let ids: Vec<String> = members.iter().map(ToString::to_string).collect();
+    ids.join(", ")
+}
+
+fn sides(split: &Split) -> String {
+    let sides: Vec<String> = split
+        .sides
+        .iter()
+        .map(|(value, members)| format!("{}: {}", ids(members), text(value)))
+        .collect();
+    sides.join("; ")
+}
