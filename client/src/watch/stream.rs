@@ -205,6 +205,7 @@ fn answer(response: WatchResponse) -> WatchAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::etcd_error::EtcdError;
 
     fn ended(response: WatchResponse) -> WatchEnd {
         match answer(WatchResponse { canceled: true, ..response }) {
