@@ -2,7 +2,7 @@
 
 use kvd_client::{Code, Error, EtcdError, WatchEnd, concurrency};
 
-use crate::print::terminal;
+use crate::output::terminal;
 
 /// Any error of the server or the client.
 const ERROR: u8 = 1;

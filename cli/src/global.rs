@@ -8,12 +8,12 @@ use clap::{ArgAction, Args};
 use kvd_client::{Client, Code, Credentials, Error, Options};
 use kvd_config::{parse_bool, parse_duration};
 
-use crate::cobra;
-use crate::context::Context;
-use crate::encryption::{Encryption, EncryptionArgs};
+use crate::compat::{cobra, name};
+use crate::connect::context::Context;
+use crate::connect::encryption::{Encryption, EncryptionArgs};
+use crate::connect::{diagnosis, password};
 use crate::failure::Failure;
-use crate::print::{Shown, terminal};
-use crate::{diagnosis, name, password};
+use crate::output::{Shown, terminal};
 
 /// Command-line arguments.
 #[derive(Args, Debug, Default)]

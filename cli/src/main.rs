@@ -5,25 +5,23 @@
 // `progress::note` escapes what it prints.
 #![warn(clippy::print_stderr)]
 
-mod abbreviations;
-mod address;
-mod cobra;
+mod access;
+mod cluster;
 mod command;
-mod context;
-mod diagnosis;
-mod encryption;
+mod commands;
+mod compat;
+mod connect;
+mod deploy;
 mod failure;
 mod global;
-mod held;
-mod metrics;
-mod name;
-mod password;
-mod print;
-mod progress;
-mod quote;
-mod shell;
-mod switches;
-mod terminal;
+mod inspect;
+mod keys;
+mod output;
+mod preview;
+mod setup;
+mod survey;
+mod system;
+mod transfer;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -31,11 +29,15 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser};
 
-use crate::command::{Action, Needs, Outcome, migrate};
-use crate::context::{Context, Contexts, Store};
+use crate::commands::{Action, Needs};
+use crate::compat::name::{self, Name};
+use crate::compat::{abbreviations, cobra, switches};
+use crate::connect::context::{Context, Contexts, Store};
+use crate::connect::diagnosis;
 use crate::failure::Failure;
 use crate::global::{Global, GlobalArgs};
-use crate::name::Name;
+use crate::output::{Outcome, progress};
+use crate::transfer::migrate;
 
 /// Command-line client for kvd and etcd.
 ///
@@ -62,7 +64,7 @@ fn run(arguments: impl Iterator<Item = OsString>) -> Result<Outcome, Failure> {
     if called == Name::Kvctl
         && arguments.get(1).is_some_and(|first| first == "-V" || first == "--version")
     {
-        return Ok(Outcome::printed(command::version()));
+        return Ok(Outcome::printed(commands::version()));
     }
     let matches = match syntax().try_get_matches_from_mut(&arguments) {
         Ok(matches) => matches,
@@ -151,7 +153,7 @@ fn is_help(error: &clap::Error) -> bool {
 }
 
 fn finish(outcome: &Outcome) -> ExitCode {
-    let written = print::now(&outcome.stdout);
+    let written = output::now(&outcome.stdout);
     outcome.stderr.iter().for_each(|line| progress::note(line));
     match written {
         // The reader may have closed the pipe, as in `kvctl get a z | head`.

@@ -3,17 +3,17 @@
 use std::num::{IntErrorKind, ParseIntError};
 
 /// A decimal number.
-pub(super) fn decimal(text: &str) -> Result<i64, String> {
+pub(crate) fn decimal(text: &str) -> Result<i64, String> {
     text.parse().map_err(|error| refusal("ParseInt", text, &error))
 }
 
 /// A hexadecimal number, as in lease ids.
-pub(super) fn hexadecimal(text: &str) -> Result<i64, String> {
+pub(crate) fn hexadecimal(text: &str) -> Result<i64, String> {
     i64::from_str_radix(text, 16).map_err(|error| refusal("ParseInt", text, &error))
 }
 
 /// A member id in hexadecimal.
-pub(super) fn member(text: &str) -> Result<u64, String> {
+pub(crate) fn member(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|error| refusal("ParseUint", text, &error))
 }
 
@@ -22,5 +22,8 @@ fn refusal(function: &str, text: &str, error: &ParseIntError) -> String {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
         _ => "invalid syntax",
     };
-    format!("strconv.{function}: parsing {}: {reason}", crate::quote::quote(text.as_bytes()))
+    format!(
+        "strconv.{function}: parsing {}: {reason}",
+        crate::compat::quote::quote(text.as_bytes())
+    )
 }

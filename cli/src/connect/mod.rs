@@ -1,0 +1,8 @@
+//! The connection to a cluster: its settings, and why it fails.
+
+pub(crate) mod address;
+pub(crate) mod context;
+pub(crate) mod diagnosis;
+pub(crate) mod encryption;
+pub(crate) mod metrics;
+pub(crate) mod password;

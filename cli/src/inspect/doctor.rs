@@ -1,0 +1,97 @@
+//! `doctor`: what endangers a cluster, and the command that helps.
+
+mod backups;
+mod clusters;
+mod entrances;
+mod members;
+mod network;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::deploy::description::Description;
+use crate::failure::Failure;
+use crate::global::{Format, Global};
+use crate::output::terminal::inline;
+use crate::output::{Outcome, own_json};
+
+/// Find what endangers the cluster, and the command that helps
+///
+/// Checks whether all endpoints belong to one cluster, whether all members answer, follow the leader and run the same
+/// version, whether another failure would stop the cluster, and whether alarms, disks, quotas, backups, certificates,
+/// peer ports or clocks need attention. The exit code is 1 if there is a problem, and 0 if there is only advice or
+/// nothing.
+///
+/// With the cluster's description, it also checks balancers and virtual addresses, as this host sees them. Run it as root,
+/// on a client and on the host that holds an address.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  kvctl doctor
+  kvctl doctor -o json")]
+pub(crate) struct Doctor {
+    /// Description of the cluster, in YAML, as for `generate`
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
+}
+
+/// A finding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Finding {
+    /// Whether it needs attention soon. The rest is advice.
+    is_problem: bool,
+    what: String,
+    remedy: String,
+}
+
+impl Doctor {
+    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.allow(&[Format::Simple, Format::Json])?;
+        let cluster =
+            (!self.files.is_empty()).then(|| Description::read(&self.files)).transpose()?;
+        let mut findings = members::examine(global).await?;
+        if let Some(cluster) = cluster {
+            findings.extend(entrances::examine(&cluster).await);
+        }
+        findings.sort_by_key(|finding| !finding.is_problem);
+        let problems = findings.iter().filter(|finding| finding.is_problem).count();
+        let printed = match global.format {
+            Format::Own | Format::Json => json(&findings),
+            _ => text(&findings),
+        };
+        Ok(match problems {
+            0 => Outcome::printed(printed),
+            1 => Outcome::failed(printed.into(), Failure::error("there is a problem")),
+            more => Outcome::failed(
+                printed.into(),
+                Failure::error(format!("there are {more} problems")),
+            ),
+        })
+    }
+}
+
+fn text(findings: &[Finding]) -> String {
+    if findings.is_empty() {
+        return "nothing endangers this cluster\n".to_owned();
+    }
+    let paragraph = |Finding { is_problem, what, remedy }: &Finding| {
+        let kind = if *is_problem { "problem" } else { "advice" };
+        format!("{kind}: {}\n  {}\n", inline(what), inline(remedy))
+    };
+    findings.iter().map(paragraph).collect()
+}
+
+fn json(findings: &[Finding]) -> String {
+    let finding = |Finding { is_problem, what, remedy }: &Finding| json!({ "is_problem": is_problem, "finding": what, "remedy": remedy });
+    own_json::line(&json!({ "findings": findings.iter().map(finding).collect::<Vec<_>>() }))
+}
+
+fn problem(what: String, remedy: impl Into<String>) -> Finding {
+    Finding { is_problem: true, what, remedy: remedy.into() }
+}
+
+fn advice(what: String, remedy: impl Into<String>) -> Finding {
+    Finding { is_problem: false, what, remedy: remedy.into() }
+}

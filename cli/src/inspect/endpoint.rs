@@ -1,0 +1,196 @@
+//! `endpoint`: asks members one by one. If a member does not answer, reports it and prints the others.
+
+use std::ffi::OsString;
+use std::time::Instant;
+
+use clap::{Args, Subcommand};
+use kvd_client::proto::etcdserverpb::AlarmType;
+use kvd_client::{Client, Error, EtcdError};
+use tokio::task::JoinSet;
+
+use crate::compat::name;
+use crate::failure::Failure;
+use crate::global::{Format, Global};
+use crate::output::progress::Progress;
+use crate::output::{
+    EndpointHash, EndpointHealth, EndpointStatus, LIST_FORMATS, OWN_FORMATS, Outcome, Reply,
+};
+
+/// Command-line arguments.
+#[derive(Args)]
+#[command(disable_help_subcommand = true)]
+#[command(after_help = "\
+Examples:
+  kvctl endpoint health --cluster
+  kvctl endpoint status --cluster -w table")]
+pub(crate) struct Endpoint {
+    /// Ask all members of the cluster, not only --endpoints
+    #[arg(long, global = true)]
+    cluster: bool,
+    #[command(subcommand)]
+    command: EndpointCommand,
+}
+
+#[derive(Subcommand)]
+enum EndpointCommand {
+    /// Check whether members are healthy
+    Health {
+        #[arg(hide = true)]
+        ignored: Vec<OsString>,
+    },
+    /// Show the status of members
+    Status {
+        /// Show how far each member is behind the leader, when it last answered, and any snapshot being sent to it
+        #[arg(long)]
+        progress: bool,
+        #[arg(hide = true)]
+        ignored: Vec<OsString>,
+    },
+    /// Print a hash of each member's key history, to compare them
+    Hashkv {
+        /// Hash up to this revision; 0 means the latest
+        #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+        rev: i64,
+        #[arg(hide = true)]
+        ignored: Vec<OsString>,
+    },
+}
+
+impl Endpoint {
+    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        if let EndpointCommand::Status { progress: true, .. } = self.command {
+            global.allow(&OWN_FORMATS)?;
+            let progress = global.client()?.member_progress().await?;
+            return Ok(Outcome::printed(Reply::Progress(progress).print(global)));
+        }
+        global.allow(&LIST_FORMATS)?;
+        let client = global.client()?;
+        let endpoints = asked(global, &client, self.cluster).await?;
+        match self.command {
+            EndpointCommand::Health { .. } => health(global, &client, endpoints).await,
+            EndpointCommand::Status { .. } => Ok(status(global, &client, endpoints).await),
+            EndpointCommand::Hashkv { rev, .. } => Ok(hash(global, &client, endpoints, rev).await),
+        }
+    }
+}
+
+/// The given endpoints, or those of all members.
+pub(crate) async fn asked(
+    global: &Global,
+    client: &Client,
+    cluster: bool,
+) -> Result<Vec<String>, Failure> {
+    if !cluster {
+        return Ok(global.options.endpoints.clone());
+    }
+    if global.member.is_some() {
+        return Err(Failure::bad_args("--member and --cluster exclude each other"));
+    }
+    let members = client.member_list().await.map_err(|error| {
+        let mut failure = Failure::from(error);
+        if name::is_etcds() {
+            let context = "failed to fetch endpoints from etcd cluster member list";
+            failure.text = format!("{context}: {}", failure.text);
+        }
+        failure
+    });
+    let members = members?.members;
+    Ok(members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+}
+
+async fn status(global: &Global, client: &Client, endpoints: Vec<String>) -> Outcome {
+    let (mut answers, mut stderr, mut code) = (Vec::new(), Vec::new(), 0);
+    for endpoint in endpoints {
+        match client.status_and_topology(&endpoint).await {
+            Ok((status, topology)) => answers.push(EndpointStatus { endpoint, status, topology }),
+            Err(error) => {
+                let failure = Failure::from(error);
+                let text = &failure.text;
+                stderr.extend(failure.detail);
+                stderr.push(format!("Failed to get the status of endpoint {endpoint} ({text})"));
+                code = 1;
+            }
+        }
+    }
+    Outcome { stdout: Reply::Statuses(answers).print(global), stderr, code }
+}
+
+async fn hash(global: &Global, client: &Client, endpoints: Vec<String>, rev: i64) -> Outcome {
+    let (mut answers, mut stderr, mut failed) = (Vec::new(), Vec::new(), None);
+    let progress = Progress::new("hashing the history");
+    for endpoint in endpoints {
+        progress.says(&format!("hashing the history of {endpoint}"));
+        match client.hash_kv(&endpoint, rev).await {
+            Ok(hash) => answers.push(EndpointHash { endpoint, hash }),
+            Err(error) => {
+                let mut failure = Failure::from(error);
+                let text = &failure.text;
+                stderr.extend(failure.detail.take());
+                stderr.push(format!("Failed to get the hash of endpoint {endpoint} ({text})"));
+                failed = Some(failure);
+            }
+        }
+    }
+    let stdout = Reply::Hashes(answers).print(global);
+    let last = failed.map(|failure| Outcome::failed(Vec::new(), failure));
+    let (last, code) = last.map_or((Vec::new(), 0), |last| (last.stderr, 1));
+    stderr.extend(last);
+    Outcome { stdout, stderr, code }
+}
+
+/// Asks all members at once, and prints the results as they arrive.
+async fn health(
+    global: &Global,
+    client: &Client,
+    endpoints: Vec<String>,
+) -> Result<Outcome, Failure> {
+    let mut checks = JoinSet::new();
+    for endpoint in endpoints {
+        let client = client.at(&endpoint)?;
+        checks.spawn(async move {
+            let start = Instant::now();
+            let failure = sickness(&client).await;
+            let took = start.elapsed();
+            let (error, detail) = failure.map(|failure| (failure.text, failure.detail)).unzip();
+            (EndpointHealth { endpoint, error, took }, detail.flatten())
+        });
+    }
+    let (mut answers, mut stderr) = (Vec::new(), Vec::new());
+    while let Some(health) = checks.join_next().await {
+        let (health, detail) = health.map_err(|error| Failure::error(error.to_string()))?;
+        if let Some(error) = &health.error {
+            stderr.extend(detail);
+            let endpoint = &health.endpoint;
+            stderr.push(format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
+        }
+        answers.push(health);
+    }
+    let code = u8::from(!stderr.is_empty());
+    if global.format != Format::Simple {
+        stderr.clear();
+    }
+    if code != 0 {
+        stderr.push("Error: unhealthy cluster".to_owned());
+    }
+    Ok(Outcome { stdout: Reply::Healths(answers).print(global), stderr, code })
+}
+
+/// Why a member cannot serve. A member that denies access is healthy, as for etcdctl.
+async fn sickness(client: &Client) -> Option<Failure> {
+    match client.get("health").await {
+        Ok(_) | Err(Error::Etcd(EtcdError::PermissionDenied)) => {}
+        Err(error) => return Some(error.into()),
+    }
+    match client.alarm_list().await {
+        Ok(response) if response.alarms.is_empty() => None,
+        Ok(response) => {
+            let names = response.alarms.iter().map(|alarm| match alarm.alarm() {
+                AlarmType::None => "NONE ",
+                AlarmType::Nospace => "NOSPACE ",
+                AlarmType::Corrupt => "CORRUPT ",
+            });
+            Some(Failure::error(format!("Active Alarm(s): {}", names.collect::<String>())))
+        }
+        Err(_) => Some(Failure::error("Unable to fetch the alarm list")),
+    }
+}

@@ -1,0 +1,89 @@
+//! `top`: the state of all members on one screen. It reads only what etcd serves too: the list of members, their status,
+//! and their metrics.
+
+mod screen;
+mod text;
+
+use std::io::{IsTerminal as _, stdin, stdout};
+use std::pin::pin;
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::stream::unfold;
+use futures_util::{Stream, StreamExt as _};
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::failure::Failure;
+use crate::global::{Format, Global, bounded};
+use crate::output::{Outcome, own_json};
+use crate::survey::{Reader, View};
+use crate::system::Signals;
+
+/// Members need time to answer, too.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Show the state of all members on one screen, and renew it
+///
+/// Above the members are the leader, alarms, and why members do not answer. BEHIND counts the log entries that a member
+/// does not know yet, FSYNC P99 is the time within which 99 % of the latest syncs of the log ended. Columns stay empty if
+/// a member does not serve /metrics. `q`, Esc or Ctrl-C ends the command.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  kvctl top
+  kvctl top --once -o json")]
+pub(crate) struct Top {
+    /// Print the state once, with the rates of one interval; the default if there is no terminal
+    #[arg(long)]
+    once: bool,
+    /// Time between two readings
+    #[arg(long, value_name = "DURATION", default_value = "2s")]
+    interval: String,
+}
+
+impl Top {
+    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.allow(&[Format::Simple, Format::Own])?;
+        let pause = bounded(&self.interval)?;
+        if pause < INTERVAL_MIN {
+            return Err(Failure::bad_args(format!("--interval must be at least {INTERVAL_MIN:?}")));
+        }
+        let has_screen = stdin().is_terminal() && stdout().is_terminal();
+        if self.once || global.format != Format::Simple || !has_screen {
+            return once(global, views(Reader::new(global)?, pause)).await;
+        }
+        let mut signals = Signals::new()?;
+        let pages = views(Reader::new(global)?, pause).map(|view| text::lines(&view));
+        let shown = screen::show(pages, &mut signals).await;
+        shown.map_err(|error| Failure::error(error.to_string()))?;
+        Ok(Outcome::printed(""))
+    }
+}
+
+/// Reads the state again and again. The first view has no rates yet.
+fn views(reader: Reader<'_>, pause: Duration) -> impl Stream<Item = View> {
+    let mut ticks = interval(pause);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    unfold((reader, ticks, None), async |(mut reader, mut ticks, before)| {
+        ticks.tick().await;
+        let now = reader.read().await;
+        let view = View::new(before.as_ref(), &now);
+        Some((view, (reader, ticks, Some(now))))
+    })
+}
+
+async fn once(global: &Global, views: impl Stream<Item = View>) -> Result<Outcome, Failure> {
+    let mut views = pin!(views);
+    let mut view = views.next().await.unwrap_or_default();
+    if view.has_answer() {
+        view = views.next().await.unwrap_or(view);
+    }
+    let printed = match global.format {
+        Format::Own => own_json::line(&view.json()),
+        _ => text::lines(&view).into_iter().map(|line| line.text + "\n").collect(),
+    };
+    match view.has_answer() {
+        true => Ok(Outcome::printed(printed)),
+        false => Ok(Outcome::failed(printed.into(), Failure::error("no member answers"))),
+    }
+}

@@ -1,0 +1,72 @@
+//! `ls`: the keys and folders directly below a prefix.
+
+use std::ops::ControlFlow;
+
+use clap::Args;
+use serde_json::Value;
+
+use super::hierarchy::{Below, Entry, Hierarchy, Listing};
+use crate::failure::Failure;
+use crate::global::{Format, Global};
+use crate::output::{self, Outcome, own_json};
+
+const EXAMPLES: &str = "\
+Examples:
+  kvctl ls
+  kvctl ls /registry
+  kvctl ls --separator : sessions";
+
+/// List the keys and folders directly below a prefix
+///
+/// A folder is shown once, with the separator at its end, and its inside is not read.
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Ls {
+    #[command(flatten)]
+    below: Below,
+}
+
+impl Ls {
+    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        let hierarchy = self.below.hierarchy()?;
+        list(global, &hierarchy, 1, |entry| [global.shown().key(&entry.key), vec![b'\n']].concat())
+            .await
+    }
+}
+
+/// Prints the entries down to a level, page by page.
+pub(super) async fn list(
+    global: &Global,
+    hierarchy: &Hierarchy,
+    depth: usize,
+    mut print: impl FnMut(&Entry) -> Vec<u8>,
+) -> Result<Outcome, Failure> {
+    global.allow(&[Format::Simple, Format::Own])?;
+    let client = global.client()?;
+    let mut listing = Listing::new(hierarchy, depth);
+    let mut is_empty = true;
+    while let Some(request) = listing.request() {
+        let entries = listing.take(client.range(request).await?);
+        is_empty &= entries.is_empty();
+        let printed: Vec<Vec<u8>> = match global.format {
+            Format::Own => entries.iter().map(json).collect(),
+            _ => entries.iter().map(&mut print).collect(),
+        };
+        if let ControlFlow::Break(outcome) = output::now(&printed.concat())? {
+            return Ok(outcome);
+        }
+    }
+    let mut outcome = Outcome::printed("");
+    if is_empty {
+        outcome
+            .stderr
+            .push(format!("no keys below {}", crate::compat::quote::quote(&hierarchy.root)));
+    }
+    Ok(outcome)
+}
+
+fn json(entry: &Entry) -> Vec<u8> {
+    let mut object = own_json::object([("key", &entry.key)]);
+    object.insert("is_folder".to_owned(), entry.is_folder.into());
+    own_json::line(&Value::from(object)).into_bytes()
+}

@@ -1,0 +1,48 @@
+//! `completion`: scripts with which shells complete commands and flags.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use clap_complete::{Shell, generate};
+
+use crate::compat::name;
+use crate::failure::Failure;
+use crate::output::Outcome;
+
+/// Print a script with which a shell completes commands and flags
+///
+/// The script is for the name by which the program was called: kvctl, etcdctl or etcdutl.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  source <(kvctl completion bash)
+  mkdir -p ~/.config/fish/completions
+  kvctl completion fish > ~/.config/fish/completions/kvctl.fish")]
+pub(crate) struct Completion {
+    /// bash, zsh, fish or powershell
+    #[arg(value_name = "SHELL")]
+    arguments: Vec<OsString>,
+}
+
+impl Completion {
+    pub(crate) fn run(self) -> Result<Outcome, Failure> {
+        let name = name::called().text();
+        let [shell] = self.arguments.as_slice() else {
+            let count = self.arguments.len();
+            return Err(Failure::error(format!("accepts 1 arg(s), received {count}")));
+        };
+        let shell = match shell.to_str() {
+            Some("bash") => Shell::Bash,
+            Some("zsh") => Shell::Zsh,
+            Some("fish") => Shell::Fish,
+            Some("powershell") => Shell::PowerShell,
+            _ => {
+                let text = format!("invalid argument {shell:?} for \"{name} completion\"");
+                return Err(Failure::error(text));
+            }
+        };
+        let mut script = Vec::new();
+        generate(shell, &mut crate::syntax(), name, &mut script);
+        Ok(Outcome::printed(script))
+    }
+}

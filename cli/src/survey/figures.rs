@@ -1,0 +1,165 @@
+//! Figures from a member's metrics, and its work between two readings of them; pure.
+
+use kvd_backup::Step;
+
+use crate::connect::metrics::{buckets, label, least, means, value};
+
+/// The part of the syncs that are not slower than the shown time.
+const SHARE: f64 = 0.99;
+
+/// The figures in a member's metrics. etcd and kvd call them the same.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Figures {
+    /// Numbers of keys that were written and of reads, since the member started.
+    puts: Option<f64>,
+    reads: Option<f64>,
+    /// How long syncs of the log took: limits in seconds, and how many were not above them.
+    syncs: Vec<(f64, f64)>,
+    pub(crate) keys: Option<f64>,
+    pub(crate) watchers: Option<f64>,
+    pub(crate) quota_bytes: Option<f64>,
+    /// When the process started, in seconds since 1970.
+    pub(crate) started: Option<f64>,
+    /// Time until the first of the member's certificates expires. Only kvd says it.
+    pub(crate) certificate_seconds: Option<f64>,
+    /// What distinguishes members from clients at the peer port. Only kvd says it.
+    pub(crate) peer_check: Option<String>,
+    /// Whether the member says that too little space is left on its disk. Only kvd does.
+    pub(crate) disk_is_nearly_full: bool,
+    /// `None` unless the member has --backup-to.
+    pub(crate) backups: Option<Backups>,
+    /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
+    pub(crate) round_trips: Vec<(String, f64)>,
+}
+
+/// The health of the backup, as its leader reports it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Backups {
+    pub(crate) behind_seconds: f64,
+    pub(crate) gaps: f64,
+    /// The steps whose last attempt failed.
+    pub(crate) failing: Vec<&'static str>,
+}
+
+impl Backups {
+    fn parse(text: &str) -> Option<Self> {
+        value(text, "kvd_backup_enabled").filter(|enabled| *enabled > 0.0)?;
+        let is_failing = |step: &&str| {
+            value(text, &format!("kvd_backup_failing{{step=\"{step}\"}}"))
+                .is_some_and(|it| it > 0.0)
+        };
+        Some(Self {
+            behind_seconds: value(text, "kvd_backup_behind_seconds")?,
+            gaps: value(text, "kvd_backup_gaps")?,
+            failing: Step::ALL.into_iter().map(Step::name).filter(is_failing).collect(),
+        })
+    }
+}
+
+/// The work of a member between two readings.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Rates {
+    pub(crate) puts_per_second: Option<f64>,
+    pub(crate) reads_per_second: Option<f64>,
+    pub(crate) sync_p99_seconds: Option<f64>,
+}
+
+impl Figures {
+    pub(crate) fn parse(text: &str) -> Self {
+        Self {
+            puts: value(text, "etcd_mvcc_put_total"),
+            reads: value(text, "etcd_mvcc_range_total"),
+            syncs: buckets(text, "etcd_disk_wal_fsync_duration_seconds"),
+            keys: value(text, "etcd_debugging_mvcc_keys_total"),
+            watchers: value(text, "etcd_debugging_mvcc_watcher_total"),
+            quota_bytes: value(text, "etcd_server_quota_backend_bytes"),
+            started: value(text, "process_start_time_seconds"),
+            certificate_seconds: least(text, "kvd_tls_certificate_expires_seconds"),
+            peer_check: label(text, "kvd_tls_peer_check"),
+            round_trips: means(text, "etcd_network_peer_round_trip_time_seconds"),
+            backups: Backups::parse(text),
+            disk_is_nearly_full: value(text, "kvd_disk_nearly_full").is_some_and(|it| it > 0.0),
+        }
+    }
+
+    /// The time within which 99 % of all syncs since the member's start ended.
+    pub(crate) fn sync_p99_seconds(&self) -> Option<f64> {
+        let none: Vec<_> = self.syncs.iter().map(|(limit, _)| (*limit, 0.0)).collect();
+        quantile(&none, &self.syncs)
+    }
+
+    /// The work since an earlier reading. A member that was restarted meanwhile counts from zero, so it has none yet.
+    pub(crate) fn since(&self, before: &Self, seconds: f64) -> Rates {
+        let rate = |now: Option<f64>, before: Option<f64>| {
+            Some((now? - before?) / seconds).filter(|rate| rate.is_finite() && *rate >= 0.0)
+        };
+        Rates {
+            puts_per_second: rate(self.puts, before.puts),
+            reads_per_second: rate(self.reads, before.reads),
+            sync_p99_seconds: quantile(&before.syncs, &self.syncs),
+        }
+    }
+}
+
+/// The time within which 99 % of the new values are, as Prometheus computes it: values are taken to be spread evenly
+/// over their bucket. `None` if there are no new values.
+fn quantile(before: &[(f64, f64)], now: &[(f64, f64)]) -> Option<f64> {
+    if before.len() != now.len() {
+        return None;
+    }
+    let new = now.iter().zip(before).map(|((limit, now), (_, before))| (*limit, now - before));
+    let all = new.clone().next_back()?.1;
+    let rank = all * SHARE;
+    let (mut lower, mut below) = (0.0, 0.0);
+    for (limit, count) in new {
+        if all > 0.0 && count >= rank {
+            // Nothing is known about values above the last limit.
+            let is_open = limit.is_infinite() || count <= below;
+            return Some(if is_open {
+                lower
+            } else {
+                lower + (limit - lower) * (rank - below) / (count - below)
+            });
+        }
+        (lower, below) = (limit, count);
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn figures(puts: u32, syncs: [u32; 3]) -> Figures {
+        let [first, second, all] = syncs;
+        let name = "etcd_disk_wal_fsync_duration_seconds_bucket";
+        Figures::parse(&format!(
+            "etcd_mvcc_put_total {puts}\n{name}{{le=\"0.001\"}} {first}\n{name}{{le=\"0.002\"}} {second}\n\
+             {name}{{le=\"+Inf\"}} {all}\n"
+        ))
+    }
+
+    #[test]
+    fn rates_are_differences() {
+        let rates = figures(150, [10, 110, 110]).since(&figures(50, [10, 10, 10]), 2.0);
+        assert_eq!((rates.puts_per_second, rates.reads_per_second), (Some(50.0), None));
+        let p99 = rates.sync_p99_seconds.unwrap();
+        assert!((p99 - 0.00199).abs() < 1e-9, "{p99}");
+    }
+
+    #[test]
+    fn a_restarted_member_has_no_rates_yet() {
+        let rates = figures(1, [1, 1, 1]).since(&figures(50, [9, 9, 9]), 2.0);
+        assert_eq!(rates, Rates::default());
+        let first = figures(1, [1, 1, 1]).since(&Figures::default(), 2.0);
+        assert_eq!(first, Rates::default());
+    }
+
+    #[test]
+    fn times_above_the_last_limit_are_shown_as_the_limit() {
+        let slow = figures(0, [0, 0, 5]).since(&figures(0, [0, 0, 0]), 1.0);
+        assert_eq!(slow.sync_p99_seconds, Some(0.002));
+        let idle = figures(0, [3, 4, 5]).since(&figures(0, [3, 4, 5]), 1.0);
+        assert_eq!(idle.sync_p99_seconds, None);
+    }
+}

@@ -1,0 +1,171 @@
+//! Asks all members for their status and their metrics at the same time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use kvd_client::proto::etcdserverpb::{Member, StatusResponse};
+use kvd_client::{Client, Error};
+use tokio::time::{Instant, timeout};
+
+use super::figures::Figures;
+use crate::connect::{address, metrics};
+use crate::failure::Failure;
+use crate::global::Global;
+
+/// How long a member may take to answer. A slower one counts as silent, so that the others are shown in time.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The answers of all members.
+pub(crate) type Reading = Vec<Seen>;
+
+/// A member, and what it answered.
+#[derive(Clone, Debug)]
+pub(crate) struct Seen {
+    /// Zero if no member has told yet who belongs to the cluster.
+    pub(crate) id: u64,
+    pub(crate) name: String,
+    pub(crate) is_learner: bool,
+    pub(crate) endpoint: String,
+    /// The host in the member's peer URL. The endpoint may lead to a balancer instead.
+    pub(crate) host: String,
+    /// The error is the reason why it did not answer.
+    pub(crate) answer: Result<Answer, String>,
+}
+
+/// The answer of a member.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    pub(crate) status: StatusResponse,
+    /// `None` if the member does not serve metrics to clients.
+    pub(crate) figures: Option<Figures>,
+    pub(crate) at: Instant,
+}
+
+/// Reads the cluster's state again and again.
+pub(crate) struct Reader<'a> {
+    global: &'a Global,
+    client: Client,
+    patience: Duration,
+    members: Vec<Member>,
+    /// Where each member last answered.
+    routes: BTreeMap<u64, Route>,
+}
+
+/// An endpoint, and the connection to it.
+#[derive(Clone)]
+struct Route {
+    endpoint: String,
+    client: Client,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(global: &'a Global) -> Result<Self, Failure> {
+        let patience = global.options.request_timeout.min(PATIENCE);
+        let client = global.client()?.with_timeout(patience);
+        // Until a member says who else there is.
+        let member = |endpoint: &String| Member {
+            client_ur_ls: vec![endpoint.clone()],
+            ..Member::default()
+        };
+        let members = global.options.endpoints.iter().map(member).collect();
+        Ok(Self { global, client, patience, members, routes: BTreeMap::new() })
+    }
+
+    pub(crate) async fn read(&mut self) -> Reading {
+        // A member without a leader answers, too. In a cluster that has not begun, the list is empty.
+        if let Ok(list) = self.client.member_list_serializable().await
+            && !list.members.is_empty()
+        {
+            self.members = list.members;
+        }
+        let found = join_all(self.members.iter().map(|member| self.ask(member))).await;
+        self.routes.clear();
+        let mut reading = Reading::new();
+        for (seen, route) in found {
+            self.routes.extend(route.map(|route| (seen.id, route)));
+            reading.push(seen);
+        }
+        let answering: Vec<_> = self.routes.values().map(|route| route.endpoint.clone()).collect();
+        if !answering.is_empty() {
+            // The next list then comes from a member that answers, even if those in --endpoints are gone. These
+            // addresses were used just now, so they are valid.
+            let _valid = self.client.set_endpoints(answering);
+        }
+        reading
+    }
+
+    async fn ask(&self, member: &Member) -> (Seen, Option<Route>) {
+        let own = member.client_ur_ls.first();
+        let mut seen = Seen {
+            id: member.id,
+            name: member.name.clone(),
+            is_learner: member.is_learner,
+            endpoint: own.cloned().unwrap_or_default(),
+            host: member.peer_ur_ls.first().or(own).map_or("", |url| address::host(url)).to_owned(),
+            answer: Err(String::new()),
+        };
+        let (route, status) = match self.find(member).await {
+            Ok(found) => found,
+            Err(reason) => return (Seen { answer: Err(reason), ..seen }, None),
+        };
+        let text = metrics::read(self.global, &route.client, &route.endpoint);
+        let text = timeout(self.patience, text).await.ok().and_then(Result::ok);
+        let figures = text.map(|text| Figures::parse(&text));
+        seen.id = status.header.unwrap_or_default().member_id;
+        seen.answer = Ok(Answer { status, figures, at: Instant::now() });
+        (seen, Some(route))
+    }
+
+    /// Finds an endpoint at which the member answers. Its own addresses may be out of reach from here, and then one of
+    /// --endpoints may lead to it.
+    async fn find(&self, member: &Member) -> Result<(Route, StatusResponse), String> {
+        let own = &member.client_ur_ls;
+        let known = self.routes.get(&member.id);
+        let routes = match known {
+            Some(known) => vec![known.clone()],
+            None => {
+                let others = self.global.options.endpoints.iter().filter(|it| !own.contains(it));
+                let all = own.iter().chain(others.filter(|_| member.id != 0));
+                let route = |endpoint: &String| {
+                    let client = self.client.at(endpoint)?;
+                    Ok(Route { endpoint: endpoint.clone(), client })
+                };
+                all.map(route).collect::<Result<_, _>>().map_err(reason)?
+            }
+        };
+        let asked = routes.into_iter().map(|route| async {
+            let status = route.client.status(&route.endpoint).await;
+            (route, status)
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        let mut silent = match own.is_empty() {
+            true => "it has not started yet".to_owned(),
+            false => "another member answers at its address".to_owned(),
+        };
+        while let Some((route, status)) = asked.next().await {
+            match status {
+                Ok(status)
+                    if [0, status.header.unwrap_or_default().member_id].contains(&member.id) =>
+                {
+                    return Ok((route, status));
+                }
+                // The other endpoints are those of other members.
+                Err(error) if known.is_some() || own.contains(&route.endpoint) => {
+                    silent = reason(error);
+                }
+                _ => {}
+            }
+        }
+        Err(silent)
+    }
+}
+
+fn reason(error: Error) -> String {
+    match error {
+        Error::Unavailable { last } => last,
+        error => error.to_string(),
+    }
+}

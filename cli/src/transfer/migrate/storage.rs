@@ -1,0 +1,114 @@
+//! Changes the version of the storage format in the data directory of a stopped etcd, with the flags, errors and exit
+//! codes of `etcdutl migrate`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use kvd_offline::{EtcdDatabase, StorageVersion};
+
+use crate::cluster::defrag;
+use crate::failure::Failure;
+use crate::output::Outcome;
+use crate::transfer::snapshot::unreadable;
+
+/// The latest version whose storage format is known. It is that of etcd 3.6.
+const LATEST: StorageVersion = StorageVersion { major: 3, minor: 7 };
+
+/// The data directory, and the version that it shall have.
+#[derive(Args)]
+pub(super) struct Storage {
+    /// Data directory of a stopped etcd whose storage version to change. Before a downgrade, run `kvctl downgrade enable`
+    /// while the old etcd runs
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Version of the etcd that will use the data directory, 3.5 or later
+    #[arg(long, value_name = "X.Y")]
+    target_version: Option<String>,
+    /// Write the version even if kvctl does not know its storage format
+    #[arg(long)]
+    force: bool,
+}
+
+impl Storage {
+    pub(super) fn run(self) -> Result<Outcome, Failure> {
+        let (Some(data_dir), Some(target)) = (&self.data_dir, &self.target_version) else {
+            let flags = [
+                ("\"data-dir\"", self.data_dir.is_none()),
+                ("\"target-version\"", self.target_version.is_none()),
+            ];
+            let missing =
+                flags.into_iter().filter_map(|(flag, is_missing)| is_missing.then_some(flag));
+            let missing = missing.collect::<Vec<_>>().join(", ");
+            return Err(Failure::error(format!("required flag(s) {missing} not set")));
+        };
+        let target = version(target).map_err(Failure::bad_args)?;
+        let mut outcome = Outcome::printed("");
+        if defrag::is_of_kvd(data_dir) {
+            let line = "nothing to migrate: a data directory of kvd has no storage version of etcd";
+            outcome.stderr.push(line.to_owned());
+            return Ok(outcome);
+        }
+        outcome.stderr = migrate(data_dir, target, self.force)?;
+        Ok(outcome)
+    }
+}
+
+/// Parses a version. The error is etcdutl's.
+fn version(text: &str) -> Result<StorageVersion, String> {
+    if text.matches('.').count() != 1 {
+        return Err(format!("wrong target version format, expected \"X.Y\", got {text:?}"));
+    }
+    let number = |part: &str| {
+        let invalid = |_| format!("strconv.ParseInt: parsing {part:?}: invalid syntax");
+        part.parse().map_err(invalid)
+    };
+    let (major, minor) = text.split_once('.').unwrap_or_default();
+    let parsed =
+        number(major).and_then(|major| Ok(StorageVersion { major, minor: number(minor)? }));
+    let version = parsed.map_err(|error| format!("failed to parse target version: {error}"))?;
+    if version < StorageVersion::V3_5 {
+        return Err(format!("target version \"{version}\" not supported. Minimal \"3.5\""));
+    }
+    Ok(version)
+}
+
+/// Returns lines for stderr, where etcdutl logs.
+fn migrate(data_dir: &Path, target: StorageVersion, force: bool) -> Result<Vec<String>, Failure> {
+    let failed = |error| unreadable(&data_dir.join("member/snap/db"), &error);
+    let database = EtcdDatabase::open(data_dir).map_err(failed)?;
+    let current = database.version().map_err(failed)?;
+    let current = current.ok_or_else(|| Failure {
+        detail: Some("an etcd older than 3.5 wrote it: start etcd 3.5 with it first".to_owned()),
+        ..Failure::error("missing term information")
+    })?;
+    if current == target {
+        return Ok(vec![format!("storage version up-to-date: {current}")]);
+    }
+    let mut lines = Vec::new();
+    match check(current, target) {
+        Ok(()) => lines.push(format!("updated storage version: {target}")),
+        Err(reason) if force => {
+            lines.push(format!("normal migrate failed, trying with force: {reason}"));
+            lines.push(format!("forcefully set storage version: {target}"));
+        }
+        Err(reason) => return Err(Failure::error(reason)),
+    }
+    database.set_version(target).map_err(|error| Failure::error(format!("{error:#}")))?;
+    Ok(lines)
+}
+
+/// Whether the formats of both versions, and of all between them, are known.
+fn check(current: StorageVersion, target: StorageVersion) -> Result<(), String> {
+    let problem = if current.major != target.major {
+        "changing major storage version is not supported".to_owned()
+    } else if target > LATEST.max(current) {
+        // etcdutl goes from version to version, and names the first one that it does not know.
+        let first = StorageVersion { minor: current.minor.max(LATEST.minor) + 1, ..LATEST };
+        format!("version \"{first}.0\" is not supported")
+    } else if current > LATEST {
+        format!("version \"{current}.0\" is not supported")
+    } else {
+        return Ok(());
+    };
+    Err(format!("cannot create migration plan: {problem}"))
+}

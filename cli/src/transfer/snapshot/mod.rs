@@ -1,0 +1,133 @@
+//! `snapshot`: saves a member's state to a file, checks such a file, and creates members from it. Only saving contacts
+//! a cluster.
+
+mod backups;
+mod part_file;
+mod restore;
+mod save;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use kvd_offline::{FileError, SnapshotFile};
+
+pub(super) use self::part_file::PartFile;
+pub(super) use self::save::save;
+use crate::compat::name::{self, Name};
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output::progress::Progress;
+use crate::output::{LIST_FORMATS, Outcome, Reply};
+
+/// Command-line arguments.
+#[derive(Args)]
+#[command(disable_help_subcommand = true)]
+#[command(after_help = "\
+Examples:
+  kvctl snapshot save backup.db && kvctl snapshot status backup.db -w table
+  kvctl snapshot save - | gzip > backup.db.gz
+  kvctl snapshot restore backup.db --data-dir new.kvd  # then start it: kvd --data-dir new.kvd")]
+pub(crate) struct Snapshot {
+    #[command(subcommand)]
+    command: SnapshotCommand,
+}
+
+#[derive(Subcommand)]
+enum SnapshotCommand {
+    /// Save the state of one member to a file, or to stdout
+    Save {
+        /// File to write, or `-` for stdout; an incomplete file is never left behind
+        #[arg(value_name = "FILE|-")]
+        arguments: Vec<PathBuf>,
+    },
+    /// Check a snapshot and print its hash, revision, number of keys and size
+    Status {
+        #[arg(value_name = "FILE")]
+        arguments: Vec<PathBuf>,
+    },
+    /// List the backups that a cluster has written by itself (--backup-to)
+    List {
+        /// `file:///folder` or `s3://bucket/folder`; the variables AWS_… say how to reach the bucket
+        #[arg(value_name = "URL")]
+        arguments: Vec<PathBuf>,
+        /// File with the key, if the backups are encrypted
+        #[arg(long, value_name = "FILE")]
+        backup_key_file: Option<PathBuf>,
+    },
+    /// Replay such backups without starting a member, and compare them with the hashes that the cluster recorded
+    ///
+    /// Reads every snapshot and every part of the journal, or with --at only those that this restore needs. The exit code
+    /// is 1 if a file is damaged or the journal has a gap. TMPDIR needs free space for one snapshot.
+    Verify {
+        /// `file:///directory` or `s3://bucket/prefix`
+        #[arg(value_name = "URL")]
+        location: PathBuf,
+        #[command(flatten)]
+        selection: backups::Selection,
+    },
+    /// Create the data directory of one member of a new cluster
+    ///
+    /// Each member of the new cluster restores the same file, with its own name and the same --initial-cluster, and is
+    /// then started with the same flags.
+    Restore(restore::Restore),
+}
+
+impl Snapshot {
+    /// Whether the command reads from a member, and not only files.
+    pub(crate) fn is_saving(&self) -> bool {
+        matches!(self.command, SnapshotCommand::Save { .. })
+    }
+
+    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        match self.command {
+            SnapshotCommand::Save { arguments } => match arguments.as_slice() {
+                [file] => save::run(global, file).await,
+                _ if name::is_etcds() => {
+                    Err(Failure::bad_args("snapshot save expects one argument <filename>"))
+                }
+                _ => Err(Failure::bad_args("snapshot save expects one argument")),
+            },
+            SnapshotCommand::Status { arguments } => match arguments.as_slice() {
+                [file] => status(global, file),
+                _ => Err(Failure::bad_args("snapshot status requires exactly one argument")),
+            },
+            SnapshotCommand::List { arguments, backup_key_file } => match arguments.as_slice() {
+                [place] => backups::list(global, place, backup_key_file.as_deref()).await,
+                _ => Err(Failure::bad_args("snapshot list requires exactly one argument")),
+            },
+            SnapshotCommand::Verify { location, selection } => {
+                selection.verify(global, &location).await
+            }
+            SnapshotCommand::Restore(restore) => restore.run().await,
+        }
+    }
+}
+
+fn status(global: &Global, path: &Path) -> Result<Outcome, Failure> {
+    global.allow(&LIST_FORMATS)?;
+    let is_etcdutl = name::called() == Name::Etcdutl;
+    let progress = Progress::new(&format!("checking {}", path.display()));
+    let checked = SnapshotFile::open(path).and_then(|mut file| {
+        // etcdutl changes the files that it reads, so it does not expect the SHA-256 to be right.
+        let needs_hash = file.has_hash() && !is_etcdutl;
+        let version =
+            if is_etcdutl { Some(file.storage_version()?.unwrap_or_default()) } else { None };
+        Ok((file.check(needs_hash)?, version, file.warnings()))
+    });
+    drop(progress);
+    let (checked, version, stderr) = checked.map_err(|error| unreadable(path, &error))?;
+    Ok(Outcome { stderr, ..Outcome::printed(Reply::Snapshot { checked, version }.print(global)) })
+}
+
+/// The error for a file that cannot be read or is not a snapshot.
+pub(super) fn unreadable(path: &Path, error: &FileError) -> Failure {
+    let path = path.display();
+    match error {
+        FileError::Io(error) if name::is_etcds() && error.kind() == ErrorKind::NotFound => {
+            Failure::error(format!("stat {path}: no such file or directory"))
+        }
+        FileError::Refused(_) if name::is_etcds() => Failure::error(error.to_string()),
+        error => Failure::error(format!("{path}: {error}")),
+    }
+}
