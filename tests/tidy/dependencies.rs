@@ -49,20 +49,41 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
 const KVDS_CRATES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("server/telemetry", &["kvd-config", "kvd-core", "kvd-storage"]),
+    ("server/net", &["kvd-config", "kvd-telemetry", "kvd-tls"]),
     (
         "server/member",
-        &["kvd-config", "kvd-core", "kvd-proto", "kvd-storage", "kvd-telemetry", "kvd-tls"],
+        &[
+            "kvd-config",
+            "kvd-core",
+            "kvd-net",
+            "kvd-proto",
+            "kvd-storage",
+            "kvd-telemetry",
+            "kvd-tls",
+        ],
     ),
     ("server/cluster", &[]),
+    (
+        "server/tools",
+        &[
+            "kvd-client",
+            "kvd-cluster",
+            "kvd-config",
+            "kvd-net",
+            "kvd-proto",
+            "kvd-telemetry",
+            "kvd-tls",
+        ],
+    ),
+    ("server/bin", &["kvd", "kvd-config", "kvd-net", "kvd-telemetry", "kvd-tools"]),
     (
         "server",
         &[
             "kvd-backup",
-            "kvd-client",
-            "kvd-cluster",
             "kvd-config",
             "kvd-core",
             "kvd-member",
+            "kvd-net",
             "kvd-offline",
             "kvd-proto",
             "kvd-storage",
@@ -97,7 +118,7 @@ const NAMED_ONLY_IN: &[(&str, &str)] = &[
 /// The modules of etcd's messages, and where the server may name them. `kvd demo` may, because it is a client.
 const ETCDS_MESSAGES: &[&str] = &["etcdserverpb", "mvccpb", "v3electionpb", "v3lockpb"];
 const MESSAGES_SEEN_BY: &[&str] =
-    &["server/src/service/", "server/src/http/", "server/src/programs/demo"];
+    &["server/src/service/", "server/src/http/", "server/tools/src/demo"];
 
 /// How many dependencies may share one comment.
 const GROUP_MAX: usize = 6;

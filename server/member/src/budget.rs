@@ -5,24 +5,22 @@
 //! holds a share of it. So those who wait cannot block each other for ever.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use kvd_core::limits::{ANSWER_BYTES_AHEAD, TXN_WORK_MAX};
+use kvd_net::{Client, Connection};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use crate::Client;
 use crate::error::Unavailable;
 use crate::limits::{
     BRIEF_WORK, DECODED_BYTES, MEDIUM_SHARES_BYTES, RECEIVED_BYTES, SMALL_SHARE_BYTES,
     SMALL_SHARES_BYTES, STALL_BYTES_PER_SECOND, STALL_GRACE, UNCOUNTED_BYTES, WAITING_BYTES,
     WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
 };
-use crate::shutdown::Shutdown;
 
 /// How often a waiting request looks for stalled clients.
 const LOOK: Duration = Duration::from_millis(250);
@@ -262,35 +260,6 @@ impl Pool {
         }
     }
 }
-
-/// What the requests of one connection share. It does not distinguish clients, so all are equal.
-#[derive(Clone, Debug, Default)]
-pub struct Connection {
-    /// Ends the connection.
-    pub hangup: Shutdown,
-    /// Held by the one request that waits for [`Budgets::decoded`].
-    turn: Arc<tokio::sync::Mutex<()>>,
-    moved: Arc<AtomicU64>,
-}
-
-impl Connection {
-    /// Counts bytes that were sent or received.
-    pub fn count(&self, bytes: usize) {
-        self.moved.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    fn moved(&self) -> u64 {
-        self.moved.load(Ordering::Relaxed)
-    }
-}
-
-impl PartialEq for Connection {
-    fn eq(&self, _other: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Connection {}
 
 /// A part of a budget, which is free again when this is dropped.
 #[derive(Debug, Default)]

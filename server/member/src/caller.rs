@@ -1,14 +1,12 @@
 //! The caller of a request: its user, and what every request carries regardless of its kind.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use kvd_core::auth::{Auth, AuthError};
 use kvd_core::command::{Actor, Trace};
 use kvd_core::ids::RequestId;
+use kvd_net::Client;
 use tokio::time::Instant;
-
-use crate::budget::Connection;
 
 /// A client that did not say who it is.
 static NOBODY: Actor = Actor { user: String::new(), auth_revision: Actor::PRESENT };
@@ -57,17 +55,6 @@ impl User {
             Self::Own | Self::Anonymous | Self::Named(_) => None,
         }
     }
-}
-
-/// The other end of a client's connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Client {
-    /// Where it connects from; `None` for a Unix socket.
-    pub address: Option<IpAddr>,
-    /// The common name of its certificate, which was checked.
-    pub common_name: Option<String>,
-    /// Its connection.
-    pub connection: Connection,
 }
 
 /// Comes with every request into the member.

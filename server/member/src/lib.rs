@@ -18,18 +18,18 @@ pub mod leases;
 pub mod lifecycle;
 pub mod limits;
 mod migration;
-pub mod net;
 pub mod node;
 pub mod peer;
 pub mod peer_side;
 mod quorum;
 mod raft;
 pub mod request;
-pub mod shutdown;
 pub mod stores;
 mod tasks;
 pub mod threads;
 pub mod watch;
 
-pub use self::caller::{Caller, Client, User};
+pub use kvd_net::{Client, shutdown, transport as net};
+
+pub use self::caller::{Caller, User};
 pub use self::peer::dialer::Dialer;

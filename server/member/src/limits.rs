@@ -3,10 +3,6 @@
 
 use std::time::Duration;
 
-/// Silence after which the system checks whether the other side of a TCP connection is still there, and time between
-/// these checks; as in etcd. Without them, a vanished host would go unnoticed while nothing is written.
-pub(crate) const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
-
 /// Bytes of log entries in one request to a peer. One entry is always sent, however large, or the peer would never get
 /// it.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;

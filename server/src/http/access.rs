@@ -7,11 +7,11 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     ORIGIN, UPGRADE,
 };
-use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use kvd_net::request::host;
 
 /// The values of `--cors` and `--host-whitelist`.
 #[derive(Clone, Debug)]
@@ -55,12 +55,6 @@ impl Access {
 /// Removes the brackets of an IPv6 address.
 fn bare(host: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
-}
-
-/// The host that a request names. In HTTP/2 it is part of the URI.
-pub(crate) fn host(request: &Request) -> &str {
-    let header = || request.headers().get(HOST).and_then(|host| host.to_str().ok());
-    request.uri().authority().map(Authority::as_str).or_else(header).unwrap_or_default()
 }
 
 /// Whether a page of another origin sends a POST or opens a WebSocket. Browsers send both for any page, and at most

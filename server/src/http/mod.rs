@@ -22,7 +22,6 @@ use kvd_member::node::Node;
 use kvd_telemetry::metrics::Metrics;
 
 pub use self::access::Access;
-pub(crate) use self::access::host;
 use crate::service::layers::not_found;
 use crate::service::limits::{GRPC_OVERHEAD_BYTES, txn_parts_max};
 use crate::service::request_message::Intake;

@@ -21,6 +21,7 @@ use kvd_core::ids::MemberId;
 use kvd_member::Dialer;
 use kvd_member::net::Tcp;
 use kvd_member::peer_side::PeerSide;
+use kvd_net::encryption::Encryption;
 use kvd_offline::{EtcdMember, Seat, SnapshotFile};
 use kvd_storage::datadir::DataDirError;
 use kvd_telemetry::metrics::TlsMeters;
@@ -30,7 +31,6 @@ use tokio::time::Instant;
 use self::agreement::{Decision, Report, Stage};
 use self::directory::{Directory, Joined, Note};
 use self::election::{Election, urls_of_others};
-use super::encryption::Encryption;
 use super::ports::bind_peers;
 use crate::listen;
 

@@ -3,8 +3,7 @@
 //! Consensus and the peer port have a runtime of their own, so that a busy client port cannot delay heartbeats.
 
 mod adopt;
-pub(crate) mod encryption;
-mod identity;
+pub(crate) mod identity;
 mod peer_port;
 mod ports;
 pub mod process;
@@ -22,6 +21,7 @@ use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::give_way;
 use kvd_member::{Dialer, lifecycle};
+use kvd_net::encryption::Encryption;
 use kvd_storage::datadir::call_off_start;
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
@@ -30,7 +30,6 @@ use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 
 use self::adopt::Adopted;
-use self::encryption::Encryption;
 use self::ports::Ports;
 use self::world::{Shared, open_world};
 use crate::backups::Backups;
@@ -266,7 +265,7 @@ async fn member(
         let router = router.merge(adopted.router(Arc::clone(&side), id));
         let members = peer_port::members(&config, encryption, side, dialer, cluster, meters);
         members.learn(known);
-        let peers: Vec<_> = peers.into_iter().map(|port| port.only_for(&members)).collect();
+        let peers: Vec<_> = peers.into_iter().map(|port| port.only_for(members.screen())).collect();
         anyhow::Ok((peers, router, starting, state))
     };
     let (peers, router, starting, state) = match starting.await {

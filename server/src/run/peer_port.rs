@@ -1,5 +1,7 @@
 //! Chooses how the peer port tells members from clients, and reports the choice.
 
+mod members;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,11 +9,11 @@ use kvd_config::{Config, Url};
 use kvd_core::ids::ClusterId;
 use kvd_member::Dialer;
 use kvd_member::peer_side::PeerSide;
+use kvd_net::encryption::Encryption;
 use kvd_telemetry::metrics::TlsMeters;
 use kvd_tls::Allowed;
 
-use super::encryption::Encryption;
-use crate::listen::members::{Members, PeerCheck, is_valid_at};
+use self::members::{Members, PeerCheck, is_valid_at};
 
 /// Interval of the report. Certificates and members change while the member runs.
 const REPORT: Duration = Duration::from_secs(1);

@@ -8,11 +8,12 @@ use kvd_config::{Config, Network, Url};
 use kvd_member::net::Tcp;
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
+use kvd_member::threads::give_way;
+use kvd_net::encryption::Encryption;
 use kvd_telemetry::metrics::{Metrics, TlsMeters};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::encryption::Encryption;
 use super::{nice_of_clients, random_number};
 use crate::credentials::Credentials;
 use crate::listen::{
@@ -115,7 +116,8 @@ impl Ports {
                 kept.keepalive_timeout,
             )
         };
-        let threads = ConnectionThreads::start(client_threads(config), nice_of_clients(config))?;
+        let nice = nice_of_clients(config);
+        let threads = ConnectionThreads::start(client_threads(config), move || give_way(nice))?;
         let mut serving = JoinSet::new();
         let all = [
             (self.clients, routers.calls),

@@ -47,7 +47,7 @@ pub(crate) fn noted(services: Services, shared: Option<SharedAddress>, name: &st
 
 impl Entrance {
     fn of(request: &Request, shared: &SharedAddress) -> Option<Self> {
-        let address: Authority = crate::http::host(request).parse().ok()?;
+        let address: Authority = kvd_net::request::host(request).parse().ok()?;
         Some(match shared {
             SharedAddress::Path => {
                 let is_encrypted = request.headers().get(SCHEME)? == "https";

@@ -9,11 +9,12 @@ use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
-use http::{HeaderMap, Method, StatusCode, Version, header};
+use http::{HeaderMap, Method, StatusCode, header};
 use kvd_core::auth::Need;
 use kvd_member::node::Node;
 use kvd_member::request::Needs;
 use kvd_member::{Caller, Client, audit};
+use kvd_net::request::is_grpc;
 use kvd_telemetry::metrics::{GrpcMethod, MethodFigures, Metrics};
 use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
@@ -199,14 +200,6 @@ pub(crate) async fn not_found() -> Response {
         .into_response()
 }
 
-/// Whether a request is gRPC. gRPC needs HTTP/2, which web pages cannot use on a port without TLS. Any other request
-/// with gRPC's content type is checked like a request of a web page.
-pub(crate) fn is_grpc(request: &Request) -> bool {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    request.version() == Version::HTTP_2
-        && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-}
-
 /// The response to a request that only resembles a call, with the codes of gRPC in Go. Proxies and browsers may repeat
 /// a `GET`, and the body of another type, such as gRPC-Web, would be misread.
 fn malformed(request: &Request) -> Option<Response> {
@@ -248,22 +241,4 @@ fn needs(method: &GrpcMethod, headers: &HeaderMap) -> Needs {
 /// The answer to a call that failed before its handler: the status is in the headers, and there is no body.
 fn refusal(status: Status) -> Response {
     status.into_http()
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::body::Body;
-
-    use super::*;
-
-    #[test]
-    fn grpc_is_known_by_its_type_and_http_2() {
-        let request = |version, kind| {
-            let request = Request::builder().version(version).header(header::CONTENT_TYPE, kind);
-            request.body(Body::empty()).unwrap()
-        };
-        assert!(is_grpc(&request(Version::HTTP_2, "application/grpc+proto")));
-        assert!(!is_grpc(&request(Version::HTTP_2, "application/json")));
-        assert!(!is_grpc(&request(Version::HTTP_11, "application/grpc")));
-    }
 }

@@ -1,0 +1,75 @@
+//! The `kvd` program: reads the command line, and runs one member until told to stop, or one of the tools.
+//!
+//! It is a package of its own, so that the services and the tools compile side by side.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use kvd::Ending;
+use kvd_config::{Config, Invocation};
+use kvd_net::shutdown::{Shutdown, stop_on_signals};
+
+/// Returns memory to the system that the C library's allocator would keep because of fragmentation by long-lived keys.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    // Arguments that are not UTF-8 match no flag, and the error message shows them.
+    let text = |given: OsString| given.to_string_lossy().into_owned();
+    let mut words = std::env::args_os().map(text);
+    let program = words.next().unwrap_or_default();
+    let args: Vec<String> = words.collect();
+    if let Some(code) = kvd_tools::run(&args) {
+        return code;
+    }
+    let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+    match kvd_config::parse(&program, &args, environment, |path| std::fs::read(path)) {
+        Ok(Invocation::Print(text)) => say(&text, ExitCode::SUCCESS),
+        Ok(Invocation::Serve(config)) => serve(*config),
+        Err(error) => complain(&error.report(), error.exit_code()),
+    }
+}
+
+fn serve(config: Config) -> ExitCode {
+    if let Err(error) = kvd_telemetry::logs::install(&config.log) {
+        return complain(&format!("{error}\n"), 1);
+    }
+    kvd_net::listen::raise_descriptors();
+    kvd::process::abort_on_panic();
+    for warning in &config.warnings {
+        tracing::warn!(subject = warning.subject, "{}", warning.message);
+    }
+    if config.lock_memory
+        && let Err(error) = kvd::process::lock_memory()
+    {
+        return complain(&format!("kvd: cannot lock memory: {error}\n"), 1);
+    }
+    let shutdown = Shutdown::new();
+    let served = stop_on_signals(shutdown.clone())
+        .map_err(Into::into)
+        .and_then(|()| kvd::run(config, shutdown));
+    match served {
+        // As in etcd, a removed member exits with code 0, because a restart would be useless.
+        Ok(Ending::Stopped | Ending::Removed) => ExitCode::SUCCESS,
+        Ok(Ending::Rebuild) => {
+            let error = kvd::process::start_again();
+            complain(&format!("kvd: the process could not start itself again: {error}\n"), 1)
+        }
+        // It may hold names that other members have sent.
+        Err(error) => {
+            complain(&(kvd_telemetry::logs::printable(&format!("kvd: {error:#}")) + "\n"), 1)
+        }
+    }
+}
+
+#[expect(clippy::print_stdout, reason = "what was asked for is the program's output")]
+fn say(text: &str, code: ExitCode) -> ExitCode {
+    print!("{text}");
+    code
+}
+
+#[expect(clippy::print_stderr, reason = "the one line that says why the program ends")]
+fn complain(text: &str, code: u8) -> ExitCode {
+    eprint!("{text}");
+    ExitCode::from(code)
+}
