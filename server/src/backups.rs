@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use kvd_backup::{Content, Health, Key, Location, Member, Position, Repository, Schedule, Step};
+use kvd_backup::{Content, Health, Key, Location, Member, Repository, Schedule, StateId, Step};
 use kvd_config::BackupConfig;
 use kvd_core::command::Entry;
 use kvd_core::ids::{ClusterId, Index};
@@ -50,11 +50,11 @@ impl Backups {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             give_way(NICE);
-            if let Err(error) = location.make_private() {
+            let repository = Repository::new(location, key);
+            if let Err(error) = repository.make_private() {
                 let error = format!("{error:#}");
                 tracing::warn!(error, "other users of this host may be able to read backups");
             }
-            let repository = Repository::new(location, key);
             runtime.block_on(async {
                 tokio::select! {
                     biased;
@@ -125,10 +125,10 @@ impl Member for Source {
         Journal(&self.node).keep_after(index);
     }
 
-    async fn snapshot(&self) -> anyhow::Result<(Position, Content)> {
+    async fn snapshot(&self) -> anyhow::Result<(StateId, Content)> {
         let Backup { at, revision, hash, parts } = self.node.own_backup().await?;
         let content = ReceiverStream::new(parts).map_ok(|part| part.bytes).err_into();
-        Ok((Position { index: at.index, term: at.term, revision, hash }, content.boxed_local()))
+        Ok((StateId { index: at.index, term: at.term, revision, hash }, content.boxed_local()))
     }
 
     fn report(&self, health: Option<&Health>) {

@@ -4,30 +4,9 @@ use crate::source::{File, code_only, files, rust_files, words};
 
 /// All dependencies of the crates that must stay free of async code and of the network.
 const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("server/bbolt", &["bytes", "thiserror"]),
     ("server/config", &["kvd-tls", "serde-saphyr", "serde_json", "strsim", "thiserror"]),
-    (
-        "server/core",
-        &["bytes", "crc32c", "kvd-bbolt", "rpds", "sha1", "thin-vec", "thiserror", "xxhash-rust"],
-    ),
+    ("server/core", &["bytes", "crc32c", "rpds", "sha1", "thin-vec", "thiserror", "xxhash-rust"]),
     ("server/histogram", &[]),
-    (
-        "server/offline",
-        &[
-            "anyhow",
-            "bytes",
-            "kvd-bbolt",
-            "kvd-config",
-            "kvd-core",
-            "kvd-storage",
-            "rand",
-            "ring",
-            "serde",
-            "serde_json",
-            "tempfile",
-            "thiserror",
-        ],
-    ),
     (
         "server/storage",
         &[
@@ -48,6 +27,7 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// The crates of kvd that each crate may depend on: those in lower layers. Tests and benchmarks may use all.
 const KVDS_CRATES: &[(&str, &[&str])] = &[
     ("proto", &[]),
+    ("server/etcd-files", &["kvd-core", "kvd-proto"]),
     ("server/telemetry", &["kvd-config", "kvd-core", "kvd-storage"]),
     ("server/net", &["kvd-config", "kvd-telemetry", "kvd-tls"]),
     (
@@ -55,6 +35,7 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
         &[
             "kvd-config",
             "kvd-core",
+            "kvd-etcd-files",
             "kvd-net",
             "kvd-proto",
             "kvd-storage",
@@ -82,16 +63,16 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
             "kvd-backup",
             "kvd-config",
             "kvd-core",
+            "kvd-etcd-files",
             "kvd-member",
             "kvd-net",
-            "kvd-offline",
             "kvd-proto",
             "kvd-storage",
             "kvd-telemetry",
             "kvd-tls",
         ],
     ),
-    ("server/backup", &["kvd-core", "kvd-offline"]),
+    ("server/backup", &["kvd-config", "kvd-core", "kvd-etcd-files", "kvd-storage"]),
     ("client", &["kvd-proto", "kvd-tls"]),
     ("client/tls", &[]),
     (
@@ -101,7 +82,7 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
             "kvd-client",
             "kvd-config",
             "kvd-core",
-            "kvd-offline",
+            "kvd-etcd-files",
             "kvd-proto",
             "kvd-tls",
         ],
@@ -118,7 +99,7 @@ const NAMED_ONLY_IN: &[(&str, &str)] = &[
 /// The modules of etcd's messages, and where the server may name them. `kvd demo` may, because it is a client.
 const ETCDS_MESSAGES: &[&str] = &["etcdserverpb", "mvccpb", "v3electionpb", "v3lockpb"];
 const MESSAGES_SEEN_BY: &[&str] =
-    &["server/src/service/", "server/src/http/", "server/tools/src/demo"];
+    &["server/etcd-files/", "server/src/service/", "server/src/http/", "server/tools/src/demo"];
 
 /// How many dependencies may share one comment.
 const GROUP_MAX: usize = 6;

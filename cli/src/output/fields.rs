@@ -8,7 +8,7 @@ use kvd_client::proto::etcdserverpb::{
     WatchResponse,
 };
 use kvd_client::proto::mvccpb::KeyValue;
-use kvd_offline::Checked;
+use kvd_etcd_files::Checked;
 
 use super::terminal::inline;
 use super::{EndpointHash, EndpointHealth, EndpointStatus, Reply, is_since_3_6, took};

@@ -11,7 +11,7 @@ use kvd_client::proto::etcdserverpb::{
     RangeResponse, ResponseHeader, ResponseOp, StatusResponse, TxnResponse, WatchResponse,
 };
 use kvd_client::proto::mvccpb::{Event, KeyValue};
-use kvd_offline::Checked;
+use kvd_etcd_files::Checked;
 
 use super::{EndpointHealth, Reply, backups, lag, terminal, took};
 use crate::compat::name;

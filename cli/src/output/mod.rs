@@ -29,7 +29,7 @@ use kvd_client::proto::etcdserverpb::{
 };
 use kvd_client::proto::members::ProgressReply;
 use kvd_core::view::KvHash;
-use kvd_offline::Checked;
+use kvd_etcd_files::Checked;
 use prost::Message;
 
 pub(crate) use self::auth::AuthReply;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use kvd_offline::SnapshotFile;
+use kvd_etcd_files::SnapshotFile;
 
 use super::snapshot::unreadable;
 use crate::failure::Failure;

@@ -4,6 +4,7 @@
 //!   plan/        pure: file names -> histories -> the files that a restore reads, and those that may be deleted
 //!   writer       the leader's schedule: snapshots, and the journal of all log entries between them
 //!   recovery     replays the files that the plan names, and compares the result with the recorded hashes
+//!   restore      writes the data directory of a new member from the result, or from any snapshot file
 //!   repository   encrypted and resumable transfers of files, over a `store/`
 //! ```
 //!
@@ -15,13 +16,15 @@ mod part;
 mod plan;
 mod recovery;
 mod repository;
+mod restore;
 mod seal;
 mod store;
 mod writer;
 
-pub use self::plan::{Moment, Position, Span};
+pub use self::plan::{Moment, Span, StateId};
 pub use self::recovery::{Recovered, Request, Verified};
 pub use self::repository::Repository;
+pub use self::restore::{Restore, Restored, begin_log, restore, restore_from, write_first_state};
 pub use self::seal::Key;
-pub use self::store::{Chunks, Location, Object, Store, Wanted};
+pub use self::store::{Chunks, Location, Object, Store, Timeout, Wanted};
 pub use self::writer::{Content, Health, Member, Schedule, Step, write};

@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use kvd_core::codec::command_name;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
-use kvd_offline::SnapshotFile;
+use kvd_etcd_files::SnapshotFile;
 
 use self::replay::{Hashes, Replay};
 use crate::part;
@@ -41,7 +41,7 @@ pub struct Request<'a> {
 
 /// A state that came back.
 pub struct Recovered {
-    /// The state, for [`kvd_offline::restore_from`].
+    /// The state, for [`restore_from`](crate::restore_from).
     pub state: SnapshotFile<File>,
     /// The id of its history.
     pub history: String,

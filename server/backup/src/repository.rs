@@ -10,8 +10,9 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, TryStreamExt as _};
 use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 
+use crate::plan::earlier::is_chain;
 use crate::seal::{Key, Opener, Sealer};
-use crate::store::{Location, Store};
+use crate::store::{Location, Store, Timeout};
 
 /// The end of the name of a file with the id of an upload. `object_store` cannot list uploads, so only this file lets
 /// the next leader abort one.
@@ -60,6 +61,13 @@ impl From<anyhow::Error> for ReadError {
     }
 }
 
+impl Repository {
+    /// Takes the permissions of the host's other users from the backups that release a91b04f wrote.
+    pub fn make_private(&self) -> anyhow::Result<()> {
+        self.store.restrict(is_chain)
+    }
+}
+
 impl<S: Store> Repository<S> {
     /// With a key, all files with data are encrypted.
     pub fn new(store: S, key: Option<Key>) -> Self {
@@ -68,7 +76,10 @@ impl<S: Store> Repository<S> {
 
     /// Stores a file whose name says everything.
     pub(crate) async fn mark(&self, path: &str) -> anyhow::Result<()> {
-        self.store.put(path, Bytes::new()).await.with_context(|| format!("writing {path}"))
+        self.store
+            .put(path, Bytes::new(), Timeout::Adaptive)
+            .await
+            .with_context(|| format!("writing {path}"))
     }
 
     /// Stores a file. If this future is dropped, [`Repository::remove`] can clear the rest.
@@ -76,8 +87,10 @@ impl<S: Store> Repository<S> {
         &self,
         path: &str,
         content: impl Stream<Item = anyhow::Result<Bytes>>,
+        timeout: Timeout,
     ) -> anyhow::Result<()> {
-        let mut upload = Upload { store: &self.store, path, id: None, receipts: Vec::new() };
+        let mut upload =
+            Upload { store: &self.store, path, timeout, id: None, receipts: Vec::new() };
         let written = self.send(&mut upload, content).await;
         if let Some(id) = upload.id
             && (written.is_ok() || self.store.abort(path, &id).await.is_ok())
@@ -207,6 +220,7 @@ fn append(whole: &mut BytesMut, bytes: &[u8]) -> anyhow::Result<()> {
 struct Upload<'a, S> {
     store: &'a S,
     path: &'a str,
+    timeout: Timeout,
     /// `None` as long as one request can store the file.
     id: Option<String>,
     receipts: Vec<String>,
@@ -218,16 +232,20 @@ impl<S: Store> Upload<'_, S> {
             Some(id) => id,
             none => {
                 let id = none.insert(self.store.begin(self.path).await?);
-                self.store.put(&format!("{}{UPLOAD}", self.path), id.clone().into()).await?;
+                let note = format!("{}{UPLOAD}", self.path);
+                self.store.put(&note, id.clone().into(), Timeout::Adaptive).await?;
                 id
             }
         };
-        self.receipts.push(self.store.append(self.path, id, self.receipts.len(), chunk).await?);
+        let number = self.receipts.len();
+        self.receipts.push(self.store.append(self.path, id, number, chunk, self.timeout).await?);
         Ok(())
     }
 
     async fn finish(&mut self, rest: Bytes) -> io::Result<()> {
-        let Some(id) = self.id.clone() else { return self.store.put(self.path, rest).await };
+        let Some(id) = self.id.clone() else {
+            return self.store.put(self.path, rest, self.timeout).await;
+        };
         self.append(rest).await?;
         self.store.complete(self.path, &id, std::mem::take(&mut self.receipts)).await
     }

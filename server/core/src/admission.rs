@@ -1,11 +1,13 @@
-//! Checks whether a command may run at all: alarms and rights. The state machine decides with them, and members ask them
-//! before they propose.
+//! Checks whether a command may run at all: alarms, rights, grants of leases, and the owners of sessions. The state
+//! machine decides with them, and members ask them before they propose.
 
 use bytes::Bytes;
+use sha1::{Digest as _, Sha1};
 
 use crate::auth::{Auth, AuthError, Need, of_command};
-use crate::command::{Actor, AlarmKind, Command};
-use crate::ids::LeaseId;
+use crate::command::{Actor, AlarmKind, Command, LeaseGrant};
+use crate::ids::{LeaseId, RequestId};
+use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::meter::visited;
 use crate::mutants::{Mutant, active};
 use crate::mvcc::Shared;
@@ -76,4 +78,38 @@ pub(crate) fn forbidden_key(
             forbidden => from = forbidden,
         }
     }
+}
+
+/// Refuses a grant that is not possible.
+pub(crate) fn check_grant(shared: &Shared, grant: LeaseGrant) -> Result<(), Rejection> {
+    if grant.id == LeaseId(0) {
+        return Err(Rejection::LeaseNotFound);
+    }
+    if grant.ttl_seconds > LEASE_TTL_SECONDS_MAX {
+        return Err(Rejection::LeaseTtlTooLarge);
+    }
+    if shared.read().leases.contains(grant.id) {
+        return Err(Rejection::LeaseExists);
+    }
+    Ok(())
+}
+
+/// The request's id in a session that belongs to the user. Another user who gives the same id does not get the
+/// remembered answer. Sessions end when authentication is turned on or off, because their owner is then another one.
+pub(crate) fn owned_id(
+    auth: &Auth,
+    id: RequestId,
+    actor: Option<&Actor>,
+) -> Result<RequestId, Rejection> {
+    if id.opened < auth.switched_at {
+        return Err(Rejection::SessionUnknown);
+    }
+    let Some(actor) = actor.filter(|_| auth.enabled) else { return Ok(id) };
+    // A hash that nobody can steer, or a user could choose an id that meets another one's session.
+    let mut hash = Sha1::new();
+    hash.update(id.client.to_be_bytes());
+    hash.update(actor.user.as_bytes());
+    let digest = hash.finalize();
+    let client = digest.iter().take(8).fold(0, |all, byte| all << 8 | u64::from(*byte));
+    Ok(RequestId { client, ..id })
 }

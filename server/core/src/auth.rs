@@ -6,9 +6,7 @@
 mod change;
 mod derived;
 mod needs;
-mod queries;
 mod rights;
-mod size;
 mod token_key;
 
 use std::collections::BTreeSet;
@@ -19,14 +17,14 @@ use bytes::Bytes;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use thiserror::Error;
 
-pub use self::change::{AuthChange, Touched};
+pub(crate) use self::change::Touched;
 use self::derived::{Derived, Unions};
 pub use self::needs::{Need, of_command, of_range, of_txn};
-pub use self::queries::{AuthNow, RoleNamed, RoleNames, UserNamed, UserNames};
 use self::rights::{Rights, first_forbidden};
 use crate::command::Actor;
+pub use crate::command::{AuthChange, Permission, PermissionKind};
 use crate::ids::Index;
-use crate::range::KeyRange;
+use crate::limits::{AUTH_GRANT_BYTES, AUTH_ITEM_BYTES};
 
 /// The user that always exists while authentication is on, and the role that may do everything.
 pub const ROOT: &str = "root";
@@ -54,7 +52,7 @@ pub struct Auth {
     /// The name of a role with the name of a user, for each role of each user.
     holders: RedBlackTreeSetSync<(String, String)>,
     /// The size of all users and roles.
-    bytes: usize,
+    pub(crate) bytes: usize,
     unions: Derived<Unions>,
 }
 
@@ -75,28 +73,6 @@ pub struct Role {
     /// Its permissions, ordered by key.
     pub permissions: Vec<Permission>,
     rights: Derived<OnceLock<Rights>>,
-}
-
-/// The right to read or write a range of keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Permission {
-    /// Reading, writing or both.
-    pub kind: PermissionKind,
-    /// The first key.
-    pub key: Bytes,
-    /// The end in etcd's convention, see [`KeyRange::new`].
-    pub range_end: Bytes,
-}
-
-/// The kind of a permission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PermissionKind {
-    /// Read and watch.
-    Read,
-    /// Put and delete.
-    Write,
-    /// Both.
-    ReadWrite,
 }
 
 /// Why a request about users, roles or rights is refused.
@@ -176,18 +152,6 @@ impl Default for Auth {
             bytes: 0,
             unions: Derived::default(),
         }
-    }
-}
-
-impl Permission {
-    /// The keys that it is for.
-    pub fn range(&self) -> KeyRange {
-        KeyRange::new(self.key.clone(), self.range_end.clone())
-    }
-
-    fn is_valid(&self) -> bool {
-        let end = self.range_end.as_ref();
-        !self.key.is_empty() && (end.is_empty() || end == [0] || self.key.as_ref() < end)
     }
 }
 
@@ -317,12 +281,26 @@ impl User {
     pub fn is_root(&self) -> bool {
         self.roles.contains(ROOT)
     }
+
+    /// Each of its roles also has an entry with both names in [`Auth::holders`].
+    pub(crate) fn bytes(&self, name: &str) -> usize {
+        let roles = self.roles.iter().map(|role| AUTH_GRANT_BYTES + name.len() + 2 * role.len());
+        let password = self.password.as_ref().map_or(0, String::len);
+        AUTH_ITEM_BYTES + name.len() + password + roles.sum::<usize>()
+    }
 }
 
 impl Role {
     /// A role with these permissions, ordered by key.
-    pub(crate) fn new(permissions: Vec<Permission>) -> Self {
+    pub fn new(permissions: Vec<Permission>) -> Self {
         Self { permissions, rights: Derived::default() }
+    }
+
+    pub(crate) fn bytes(&self, name: &str) -> usize {
+        let permissions = self.permissions.iter();
+        let permissions =
+            permissions.map(|one| AUTH_GRANT_BYTES + one.key.len() + one.range_end.len());
+        AUTH_ITEM_BYTES + name.len() + permissions.sum::<usize>()
     }
 
     fn rights(&self) -> &Rights {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::command::Membership;
 use crate::ids::{ChangeId, LogId, Revision};
+use crate::outcome::Fatal;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
@@ -121,6 +122,16 @@ pub enum StoreError {
     /// The disk or the storage engine failed; the member must stop.
     #[error("checkpoint store failed: {0}")]
     Failed(String),
+}
+
+impl StoreError {
+    /// For a caller that cannot go on without the store. Tells invalid content from a device that failed.
+    pub fn into_fatal(self) -> Fatal {
+        match self {
+            Self::Corrupt(_) => Fatal::Store(self.to_string()),
+            Self::Failed(_) | Self::NoSpace => Fatal::Device(self.to_string()),
+        }
+    }
 }
 
 /// Durable storage for one member's checkpoints. Calls block; one writer, many readers.

@@ -1,4 +1,5 @@
-//! The encoding of everything that leaves this process: proposals, answers, checkpoint rows.
+//! The encoding of everything that leaves this process: proposals, answers, checkpoint rows. Only the rows of
+//! members and sessions are encoded beside their tables.
 //!
 //! Every format starts with a version byte and stays readable in all later versions; golden bytes (`tests/core/bytes.rs`)
 //! fix it. Decoding copies no key and no value: they are slices of the input. Input is not trusted: invalid bytes give
@@ -10,7 +11,6 @@ mod outcome;
 mod proposal;
 mod query;
 mod rows;
-mod sessions;
 mod text;
 mod txn;
 pub(crate) mod wire;
@@ -27,14 +27,9 @@ pub use outcome::{decode_outcome, encode_outcome};
 pub(crate) use proposal::{alarm_kind, alarm_number};
 pub use proposal::{command_name, decode_proposal, encode_proposal, trace};
 pub(crate) use rows::{
-    decode_change_key, decode_lease, decode_marks, decode_member, encode_change_key, encode_lease,
-    encode_marks, encode_member,
+    decode_change_key, decode_lease, decode_marks, encode_change_key, encode_lease, encode_marks,
 };
 pub use rows::{decode_membership, decode_meta, encode_membership, encode_meta};
-pub(crate) use sessions::{
-    decode_answer, decode_answer_key, decode_index, decode_session, encode_answer,
-    encode_answer_key, encode_index, encode_session,
-};
 pub use text::{with_crc, without_crc};
 
 /// Why bytes can't be decoded.
@@ -89,6 +84,6 @@ pub enum DecodeError {
 }
 
 /// Refuses a counter that could overflow while a cluster goes on counting.
-pub(crate) fn counter(what: &'static str, found: u64) -> Result<u64, DecodeError> {
+pub fn counter(what: &'static str, found: u64) -> Result<u64, DecodeError> {
     if found <= COUNTER_MAX { Ok(found) } else { Err(DecodeError::Counter { what, found }) }
 }

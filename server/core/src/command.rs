@@ -3,14 +3,15 @@
 //! A command contains everything that applying it may depend on. Flags, clocks and random numbers differ between
 //! members, so the proposer uses its own and writes the results into the command.
 
+mod auth;
 mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+pub use self::auth::{AuthChange, Permission, PermissionKind};
 pub use self::query::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
-use crate::auth::AuthChange;
 use crate::ids::{Incarnation, Index, LeaseId, LogId, MemberId, RequestId};
 use crate::range::KeyRange;
 

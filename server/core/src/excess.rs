@@ -5,8 +5,9 @@
 
 use thiserror::Error;
 
-use crate::command::Command;
-use crate::ids::MemberId;
+use crate::auth::Auth;
+use crate::command::{AuthChange, Command};
+use crate::ids::{Index, MemberId};
 use crate::limits::{
     ALARMS_MAX, AUTH_BYTES_MAX, AUTH_ITEM_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,
     MEMBERS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX, PERMISSION_KEY_BYTES_MAX,
@@ -51,7 +52,7 @@ pub enum Excess {
 /// Refuses a command that would exceed a limit in this state.
 pub fn check_command(view: &View, command: &Command) -> Result<(), Excess> {
     match command {
-        Command::Auth(change) => view.auth().check_limits(change),
+        Command::Auth(change) => check_auth(view.auth(), change),
         Command::Alarm(alarm) if alarm.raise => {
             // Members must always be able to raise their own alarms, and the one for the whole cluster.
             let is_real =
@@ -63,6 +64,44 @@ pub fn check_command(view: &View, command: &Command) -> Result<(), Excess> {
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses a change that adds something beyond a limit. Users and roles that an earlier release stored beyond the
+/// limits can be used, reduced and deleted.
+pub(crate) fn check_auth(auth: &Auth, change: &AuthChange) -> Result<(), Excess> {
+    let check_hash = |hash: &str| within(hash.len(), PASSWORD_HASH_BYTES_MAX, Excess::Password);
+    match change {
+        AuthChange::UserAdd { name, password } => {
+            check_name(name)?;
+            password.as_deref().map_or(Ok(()), check_hash)?;
+        }
+        // A leaked password can be replaced even if there is no room.
+        AuthChange::UserPassword { password, .. } => return check_hash(password),
+        AuthChange::RoleAdd { name } => check_name(name)?,
+        AuthChange::RoleGrant { permission, .. } => {
+            let longer = permission.key.len().max(permission.range_end.len());
+            within(longer, PERMISSION_KEY_BYTES_MAX, Excess::PermissionKey)?;
+        }
+        AuthChange::UserGrant { .. } => {}
+        _ => return Ok(()),
+    }
+    let mut next = auth.clone();
+    // A change that fails adds nothing, and gets its error from the state machine.
+    if next.change(change, Index(0)).is_err() || next.bytes <= auth.bytes {
+        return Ok(());
+    }
+    match change {
+        AuthChange::UserGrant { user: name, .. } => {
+            let bytes = next.user(name).map_or(0, |user| user.bytes(name));
+            within(bytes, AUTH_ITEM_BYTES_MAX, Excess::User)?;
+        }
+        AuthChange::RoleGrant { role: name, .. } => {
+            let bytes = next.role(name).map_or(0, |role| role.bytes(name));
+            within(bytes, AUTH_ITEM_BYTES_MAX, Excess::Role)?;
+        }
+        _ => {}
+    }
+    within(next.bytes, AUTH_BYTES_MAX, Excess::Auth)
 }
 
 /// Refuses a change of the membership that would exceed a limit in this state.
@@ -88,6 +127,6 @@ pub fn check_urls(urls: &[String]) -> Result<(), Excess> {
     urls.iter().try_for_each(|url| within(url.len(), MEMBER_URL_BYTES_MAX, Excess::Urls))
 }
 
-pub(crate) fn within(found: usize, limit: usize, excess: Excess) -> Result<(), Excess> {
+fn within(found: usize, limit: usize, excess: Excess) -> Result<(), Excess> {
     if found <= limit { Ok(()) } else { Err(excess) }
 }

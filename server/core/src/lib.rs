@@ -9,7 +9,17 @@
 //!                                   │      │
 //!                                   │      └─ publish ──> view::View        (range, txn, scan, hash)
 //!                                   └─ checkpoint ──> checkpoint::CheckpointStore
-//!   inside:  mvcc (history of changes, index of keys) · lease · tables (members, alarms) · sessions
+//! ```
+//!
+//! The modules form layers. Each imports only from its own layer and from earlier ones, without a circle:
+//!
+//! ```text
+//!   values      ids, limits, range, event, mutants, member_id, lease
+//!   requests    command, auth, outcome, meter
+//!   bytes       checkpoint, codec
+//!   data        tables, members, sessions, mvcc, watch, admission
+//!   reading     view, query, excess, snapshot
+//!   writing     state
 //! ```
 //!
 //! Don't confuse the four counters: *index* (position in the Raft log), *term*, *revision* (the store's counter) and
@@ -31,7 +41,6 @@ pub mod meter;
 pub mod mutants;
 pub mod mvcc;
 pub mod outcome;
-pub mod pieces;
 pub mod query;
 pub mod range;
 pub mod sessions;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::{TXN_KEYS_MAX, TXN_WORK_MAX};
-use crate::mvcc::history::ReadError;
+use crate::outcome::{Fatal, ReadError};
 
 /// What a request has used, or what it may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -118,9 +118,7 @@ pub(crate) fn visited(_count: usize) {
 }
 
 /// The result of a read with the device; `None` if a meter stopped it.
-pub(crate) fn unless_stopped<T>(
-    read: Result<T, ReadError>,
-) -> Result<Option<T>, crate::outcome::Fatal> {
+pub(crate) fn unless_stopped<T>(read: Result<T, ReadError>) -> Result<Option<T>, Fatal> {
     match read {
         Ok(read) => Ok(Some(read)),
         Err(ReadError::Miss) => Ok(None),

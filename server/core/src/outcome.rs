@@ -14,7 +14,6 @@ use crate::event::{Changed, Event, KeyValue};
 use crate::ids::{LeaseId, LogId, MemberId, Revision};
 use crate::lease::table::LeaseChange;
 use crate::limits::{ANSWER_KEY_BYTES, ANSWER_OP_BYTES};
-use crate::pieces::KvPieces;
 
 /// What one committed entry did.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,31 +159,6 @@ pub struct RangeAnswer {
     pub count: i64,
 }
 
-/// Answer of a range read, with the keys encoded as they are sent.
-#[derive(Clone, Debug)]
-pub struct EncodedRange {
-    /// The keys, in the requested order.
-    pub kvs: EncodedKvs,
-    /// See [`RangeAnswer::more`].
-    pub more: bool,
-    /// See [`RangeAnswer::count`].
-    pub count: i64,
-}
-
-/// The field `kvs` of etcd's `RangeResponse`, once for each key.
-#[derive(Clone, Debug)]
-pub enum EncodedKvs {
-    /// The keys follow [`EncodedKvs::ROOM`] bytes of free space for headers, so that the sender doesn't copy the keys.
-    Whole(Vec<u8>),
-    /// More than [`ANSWER_BYTES_AHEAD`](crate::limits::ANSWER_BYTES_AHEAD): they are read while they are sent.
-    InPieces(Box<KvPieces>),
-}
-
-impl EncodedKvs {
-    /// Bytes of free space before the keys: enough for the header of a gRPC message and that of an answer.
-    pub const ROOM: usize = 64;
-}
-
 /// Answer of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnAnswer {
@@ -324,4 +298,27 @@ pub enum Fatal {
     /// A condition that holds on every healthy member doesn't hold here.
     #[error("invariant broken: {0}")]
     Invariant(String),
+}
+
+/// Why a read failed.
+#[derive(Debug, Error)]
+pub enum ReadError {
+    /// From memory: a block is not in memory, or the read takes too long. Read again with
+    /// [`Access::Disk`](crate::view::Access::Disk) on a thread that may block. From the disk: no caller waits for the
+    /// answer any more. Both: the read has reached the limit of its [`Meter`](crate::meter::Meter).
+    #[error("a block is not in memory")]
+    Miss,
+    /// This member must stop.
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+}
+
+impl ReadError {
+    /// For reads that may use the disk, which never miss without a meter while a caller waits for them.
+    pub fn into_fatal(self) -> Fatal {
+        match self {
+            Self::Fatal(fatal) => fatal,
+            Self::Miss => Fatal::Invariant("a read that may use the disk missed a block".into()),
+        }
+    }
 }

@@ -1,13 +1,16 @@
 //! Every read as a type: what is read, apart from the caller and from how fresh the answer must be.
 
+mod auth;
+
+pub use self::auth::{AuthNow, RoleNamed, RoleNames, UserNamed, UserNames};
 use crate::auth::{Need, of_range, of_txn};
 use crate::command::{AlarmKind, ClusterVersion, RangeQuery, Txn, TxnOp};
 use crate::ids::{Index, MemberId};
 use crate::meter::Cost;
 use crate::mvcc::hash::KvHash;
-use crate::outcome::{EncodedRange, RangeAnswer, Rejection, TxnAnswer};
+use crate::outcome::{RangeAnswer, Rejection, TxnAnswer};
 use crate::tables::Members;
-use crate::view::{Access, ReadError, View};
+use crate::view::{Access, EncodedRange, ReadError, View};
 
 /// The result of a query: an answer or a refusal, unless the device failed or may not be asked.
 pub type QueryResult<T> = Result<Result<T, Rejection>, ReadError>;

@@ -22,24 +22,27 @@
 //! so above `floor`. The new session is therefore accepted, unless thousands of others are used before its first
 //! request.
 //!
-//! This module knows nothing of commands and answers: the caller says what to remember.
+//! This module knows nothing of commands: the caller says what to remember.
+
+mod rows;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use crate::checkpoint::Table;
-use crate::codec::{
-    DecodeError, decode_answer, decode_answer_key, decode_index, decode_session, encode_answer,
+use self::rows::{
+    decode_answer, decode_answer_key, decode_index, decode_session, encode_answer,
     encode_answer_key, encode_index, encode_session,
 };
-use crate::ids::{Index, RequestId, Revision};
+use crate::checkpoint::Table;
+use crate::codec::{DecodeError, decode_outcome};
+use crate::ids::{Index, LogId, RequestId, Revision};
 use crate::limits::{
     REQUEST_ANSWER_BYTES_MAX, REQUEST_ANSWERS_MAX, REQUEST_SESSIONS_MAX, REQUEST_WINDOW,
 };
 use crate::mutants::{Mutant, active};
-use crate::outcome::Rejection;
+use crate::outcome::{Applied, Fatal, Rejection};
 use crate::tables::{Rows, id_row, row_id};
 
 /// Id of the floor in [`Table::Cluster`].
@@ -80,6 +83,20 @@ pub(crate) enum Answer {
     Kept(Bytes),
     /// The answer was too large; the revision after the request.
     NotKept(Revision),
+}
+
+impl Answer {
+    /// The result of a repetition of its request, in the entry `at`.
+    pub(crate) fn repeated(self, at: LogId) -> Result<Applied, Fatal> {
+        let first = match self {
+            Self::Kept(answer) => decode_outcome(answer)
+                .map_err(|error| Fatal::Invariant(format!("a remembered answer: {error}")))?,
+            Self::NotKept(revision) => {
+                Applied::refused(at, revision, Rejection::AnswerNotKept { revision })
+            }
+        };
+        Ok(Applied { log_id: at, repeated: true, ..first })
+    }
 }
 
 /// The stored fields of a session, without its answers.

@@ -1,4 +1,5 @@
-//! A state as a stream, which members send to each other. Clients get it as a database of etcd ([`mod@file`]).
+//! A state as a stream, which members send to each other. Files for operators begin with an [`Export`], and come back
+//! through a [`StateBuilder`].
 //!
 //! ```text
 //!   header | table rows in order | blocks in order | end
@@ -10,8 +11,8 @@
 //! have the same history up to there; otherwise everything is sent. Dead records are never sent: blocks are packed
 //! again from the records that the View can read.
 
-pub mod etcd;
-pub mod file;
+mod builder;
+mod export;
 pub mod founding;
 mod newest;
 pub mod proof;
@@ -21,6 +22,8 @@ use std::ops::ControlFlow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+pub use self::builder::{Packer, StateBuilder};
+pub use self::export::Export;
 use crate::checkpoint::{BlockId, Meta, Table};
 use crate::codec::{self, DecodeError};
 use crate::ids::{ChangeId, Revision};

@@ -6,10 +6,10 @@
 mod check;
 mod commands;
 mod keys;
-pub(crate) mod leases;
+mod leases;
 mod open;
 mod quick;
-pub(crate) mod requests;
+mod requests;
 
 use std::sync::{Arc, Weak};
 
@@ -45,17 +45,35 @@ impl Options {
     pub const DEFAULT: Self = Self { cache_bytes: 32 << 20 };
 }
 
-/// See the module.
+/// The replicated state machine of one member: keys with their history, leases, members, alarms, users and sessions.
+///
+/// Its owner repeats three steps, each at its own pace:
+///
+/// ```text
+///   apply(entry)    changes the state in memory; readers see nothing yet
+///   publish()       -> a View with all applied entries
+///   checkpoint()    -> rows for the store; checkpointed() once they are durable
+/// ```
+///
+/// Invariants, which [`State::check`] verifies from scratch:
+/// - The index names exactly the live records of the history, and none is newer than the revision.
+/// - A key names a lease if and only if that lease names the key.
+/// - The live hash is the sum over all live keys and rows.
+/// - The compaction mark is at most the revision.
 #[derive(Debug)]
 pub struct State {
+    /// History, key index and leases. Views read them while entries are applied, and ignore newer revisions.
     shared: Arc<Shared>,
     applied: LogId,
     membership: Arc<(Option<LogId>, Membership)>,
     revision: Revision,
     compacted: Option<Revision>,
+    /// See [`StateHash::history`].
     history_hash: u64,
+    /// Copied on write, so a View keeps the tables of its moment.
     tables: Tables,
     sessions: SharedSessions,
+    /// The hash of the rows of tables, leases and sessions, and their changes since the last checkpoint.
     rows: Rows,
     /// Sequence of the last checkpoint that was handed out.
     sequence: u64,
@@ -63,6 +81,7 @@ pub struct State {
     sweep: Option<Sweep>,
     /// Marks of Views from before the last compaction.
     old_marks: Vec<Weak<Mark>>,
+    /// The last published View.
     view: View,
 }
 
@@ -90,7 +109,7 @@ impl State {
         if let Some(membership) = &entry.membership {
             self.set_membership(entry.log_id, membership);
         }
-        let mut applied = self.told(entry.log_id, Done::nothing(Response::None));
+        let mut applied = self.result_of(entry.log_id, Done::nothing(Response::None));
         if let Some(bytes) = &entry.proposal {
             let proposal = decode_proposal(bytes.clone())
                 .map_err(|error| Fatal::Entry { at: entry.log_id, reason: error.to_string() })?;
@@ -100,7 +119,7 @@ impl State {
                 Some(id) => self.once(entry.log_id, id, &proposal, wanted)?,
                 None => {
                     let done = self.perform(entry.log_id.index, &proposal, wanted)?;
-                    self.told(entry.log_id, done)
+                    self.result_of(entry.log_id, done)
                 }
             };
             let publishes = matches!(proposal.command, Command::Publish(_));
@@ -112,7 +131,7 @@ impl State {
     }
 
     /// The result of an entry that did this.
-    fn told(&self, log_id: LogId, done: Done) -> Applied {
+    fn result_of(&self, log_id: LogId, done: Done) -> Applied {
         Applied {
             log_id,
             revision: self.revision,
@@ -131,7 +150,7 @@ impl State {
         if self.view.parts.mark.compacted != self.compacted {
             self.old_marks.push(Arc::downgrade(&self.view.parts.mark));
         }
-        self.view = self.picture();
+        self.view = self.current_view();
         self.view.clone()
     }
 
@@ -151,7 +170,7 @@ impl State {
     }
 
     /// The store's revision and its compaction mark, published or not.
-    pub fn marks(&self) -> (Revision, Option<Revision>) {
+    pub fn revision_and_compacted(&self) -> (Revision, Option<Revision>) {
         (self.revision, self.compacted)
     }
 
@@ -171,21 +190,22 @@ impl State {
         rows.extend(part.rows);
         let meta = Meta {
             sequence: self.sequence,
-            applied: self.applied,
-            membership: (*self.membership).clone(),
-            revision: self.revision,
-            compacted: self.compacted,
-            live_hash: self.hash().live,
-            history_hash: self.history_hash,
             blocks: part.block_count,
             rows: self.rows.count() + part.row_count,
+            ..self.meta()
         };
         Checkpoint { meta, blocks: part.blocks, rows, freed: part.freed }
     }
 
     /// Captures the current state, to be sent to another member. All applied entries must be published.
     pub fn capture(&self) -> Capture {
-        let meta = Meta {
+        assert_eq!(self.view.at(), self.applied, "the history is as new as the meta and the rows");
+        Capture::new(self.view.clone(), self.meta(), self.all_rows())
+    }
+
+    /// Describes the state as the first checkpoint of another store, which counts its blocks and rows itself.
+    fn meta(&self) -> Meta {
+        Meta {
             sequence: 1,
             applied: self.applied,
             membership: (*self.membership).clone(),
@@ -193,11 +213,9 @@ impl State {
             compacted: self.compacted,
             live_hash: self.hash().live,
             history_hash: self.history_hash,
-            // The receiver counts the blocks that it stores.
             blocks: 0,
             rows: 0,
-        };
-        Capture::new(self.view.clone(), meta, self.all_rows())
+        }
     }
 
     /// The rows of all tables that are the same on all members.
@@ -273,15 +291,14 @@ impl State {
     pub fn check(&self) -> Result<(), Fatal> {
         check::check(self)
     }
-}
 
-impl State {
     fn set_membership(&mut self, log_id: LogId, membership: &Membership) {
         self.tables.set_membership(membership, &mut self.rows);
         self.membership = Arc::new((Some(log_id), membership.clone()));
     }
 
-    fn picture(&self) -> View {
+    /// A View with all applied entries.
+    fn current_view(&self) -> View {
         let old = &self.view.parts.mark;
         let mark = match old.compacted == self.compacted {
             true => Arc::clone(old),

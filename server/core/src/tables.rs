@@ -3,6 +3,8 @@
 //! Views share the tables as `Arc`; they are copied when written, which is rare. Every row counts in the live hash, the
 //! rows of leases too.
 
+mod member;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,43 +12,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::checkpoint::Table;
-
+pub use self::member::{Member, Members};
+use self::member::{decode_member, encode_member};
 use crate::auth::{Auth, AuthChange, AuthError, Touched};
+use crate::checkpoint::Table;
 use crate::codec::{
-    DecodeError, alarm_kind, alarm_number, decode_auth, decode_member, decode_role, decode_user,
-    encode_auth, encode_member, encode_role, encode_user,
+    DecodeError, alarm_kind, alarm_number, decode_auth, decode_role, decode_user, encode_auth,
+    encode_role, encode_user,
 };
 use crate::command::{AlarmChange, AlarmKind, ClusterVersion, Membership, Publish};
-use crate::ids::{Incarnation, Index, MemberId};
-
-/// A member as clients see it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
-    /// Its name; empty until the member has started and announced it.
-    pub name: String,
-    /// URLs where peers reach it.
-    pub peer_urls: Vec<String>,
-    /// URLs where clients reach it; empty until the member has started and announced them.
-    pub client_urls: Vec<String>,
-    /// It is a learner, and was not added as a voter.
-    pub is_learner: bool,
-    /// It was added as a voter, and votes once it has caught up. Until then it is a learner in the log, so that it
-    /// can't block the other members.
-    pub seat_reserved: bool,
-    /// The random mark of its data directory; `None` until the member has started. If the member returns with another
-    /// mark, it lost its disk.
-    pub incarnation: Option<Incarnation>,
-}
-
-/// Present and removed members of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members {
-    /// Present members.
-    pub present: BTreeMap<MemberId, Member>,
-    /// Ids of removed members; they are never used again.
-    pub removed: BTreeSet<MemberId>,
-}
+use crate::ids::{Index, MemberId};
 
 /// The tables that a View shares.
 #[derive(Clone, Debug, Default)]

@@ -5,14 +5,16 @@
 //! they are read as they are now.
 
 mod foresee;
+mod pieces;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
+pub use self::pieces::{EncodedKvs, EncodedRange, KvPieces};
 use crate::auth::Auth;
 use crate::checkpoint::Table;
-use crate::codec::encode_auth;
+use crate::codec::{Format, encode_auth};
 use crate::command::{AlarmKind, ClusterVersion, Membership, RangeQuery, Txn};
 use crate::event::{Event, EventKind, KeyValue};
 use crate::ids::{ChangeId, LeaseId, LogId, MemberId, Revision};
@@ -20,18 +22,16 @@ use crate::lease::table::{Lease, LeaseInfo, LeaseTerms};
 use crate::limits::ANSWER_OP_BYTES;
 use crate::meter::Meter;
 use crate::mvcc::encoded::Encoded;
+pub use crate::mvcc::hash::{KvHash, record_key};
+pub use crate::mvcc::history::{Access, Run, Sparse};
 use crate::mvcc::range::Count;
 use crate::mvcc::read::Reader;
-use crate::mvcc::record::Record;
+pub use crate::mvcc::record::Record;
 use crate::mvcc::{Shared, hash, txn};
-use crate::outcome::{EncodedKvs, EncodedRange, Fatal, RangeAnswer, Rejection, TxnAnswer};
-use crate::pieces::KvPieces;
+pub use crate::outcome::ReadError;
+use crate::outcome::{Fatal, RangeAnswer, Rejection, TxnAnswer};
 use crate::sessions::{RequestCounts, SharedSessions};
 use crate::tables::{Members, Tables, row_hash};
-
-pub use crate::mvcc::hash::KvHash;
-use crate::mvcc::history::Run;
-pub use crate::mvcc::history::{Access, ReadError, Sparse};
 
 /// The continuous hashes of the state, equal on all members at the same index. One hash can't both be recomputed from a
 /// stored state and cover all of history, so there are two.
@@ -222,14 +222,9 @@ impl View {
         })
     }
 
-    /// The next records from a change on that a finished compaction would have left, and where to continue; see
-    /// [`Run`]. The result doesn't depend on how far physical compaction is.
-    pub(crate) fn run(
-        &self,
-        from: ChangeId,
-        blocks: usize,
-        access: Access,
-    ) -> Result<Run, ReadError> {
+    /// The next records from a change on that a finished compaction would have left, and where to continue. Begin with
+    /// one block. The result doesn't depend on how far physical compaction is.
+    pub fn run(&self, from: ChangeId, blocks: usize, access: Access) -> Result<Run, ReadError> {
         let mut run = self.parts.shared.history.run(from, blocks, access)?;
         if run.next.is_some_and(|next| next.main > self.revision()) {
             run.next = None;
@@ -281,6 +276,11 @@ impl View {
         let live = live.wrapping_sub(row_hash(Table::Auth, &[], &encode_auth(&auth)));
         auth.forget_token_key();
         live.wrapping_add(row_hash(Table::Auth, &[], &encode_auth(&auth))) ^ history.rotate_left(32)
+    }
+
+    /// The oldest format of a data directory that can hold this state.
+    pub fn format(&self) -> Format {
+        if **self.auth() == Auth::default() { Format::First } else { Format::of_rows(Table::Auth) }
     }
 
     /// The members table.

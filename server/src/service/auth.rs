@@ -4,21 +4,17 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvd_core::auth::{
-    AuthChange, AuthError, AuthNow, Permission, PermissionKind, RoleNamed, RoleNames, UserNamed,
-    UserNames,
-};
+use kvd_core::auth::{AuthChange, AuthError, Permission, PermissionKind};
 use kvd_core::command::Command;
 use kvd_core::ids::Revision;
 use kvd_core::outcome::Rejection;
-use kvd_core::query::Query;
+use kvd_core::query::{AuthNow, Query, RoleNamed, RoleNames, UserNamed, UserNames};
 use kvd_member::node::Node;
 use kvd_member::request::Consistency;
 use kvd_member::{Caller, audit};
-use kvd_proto::authpb;
 use kvd_proto::authpb::permission::Type;
-use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::auth_server::Auth;
+use kvd_proto::{authpb, etcdserverpb as pb};
 use tonic::{Request, Response, Status};
 
 use super::convert::header;

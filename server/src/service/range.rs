@@ -2,7 +2,7 @@
 //! while it is sent.
 
 use axum::body::Body;
-use kvd_core::outcome::{EncodedKvs, EncodedRange};
+use kvd_core::view::{EncodedKvs, EncodedRange};
 use kvd_member::Caller;
 use kvd_member::budget::Share;
 use kvd_member::node::Node;

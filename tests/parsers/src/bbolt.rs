@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::sync::LazyLock;
 
-use kvd_bbolt::{Bucket, Counts, Db, Layout, PageSize, Pass, ReadError, WriteError};
+use kvd_etcd_files::bbolt::{Bucket, Counts, Db, Layout, PageSize, Pass, ReadError, WriteError};
 
 use crate::input::{Input, overwrite, seed, unchanged};
 
@@ -21,7 +21,7 @@ const PAGE_BYTES: usize = 4 << 10;
 static FILES: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
     let entries = (0..12).map(|key| (vec![key; 3], vec![1; usize::from(key) * 400])).collect();
     let ours = write(&[(b"a".to_vec(), entries), (b"b".to_vec(), BTreeMap::new())].into());
-    let packed = include_bytes!("../../../server/bbolt/tests/files/small-pages.db.gz");
+    let packed = include_bytes!("../../../server/etcd-files/tests/files/small-pages.db.gz");
     let mut real = Vec::new();
     flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut real).expect("it is gzip");
     [ours, real]

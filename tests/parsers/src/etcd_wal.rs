@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::command::ClusterVersion;
 use kvd_core::ids::Index;
-use kvd_core::snapshot::etcd::{Damage, Log, Record, Replay, Tail};
+use kvd_etcd_files::wal::{Damage, Log, Record, Replay, Tail};
 use prost::Message;
 
 use crate::input::{Input, WHOLE, chunks, seed};
@@ -15,8 +15,8 @@ use crate::state;
 
 /// Logs of real etcds with each kind of request.
 const LOGS: [&[u8]; 2] = [
-    include_bytes!("../../../server/core/tests/files/etcd-3.5.wal"),
-    include_bytes!("../../../server/core/tests/files/etcd-3.7.wal"),
+    include_bytes!("../../../server/etcd-files/tests/files/etcd-3.5.wal"),
+    include_bytes!("../../../server/etcd-files/tests/files/etcd-3.7.wal"),
 ];
 
 /// Modes: the parts are segments, or they are records with their type in the first byte.

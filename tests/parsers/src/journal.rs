@@ -8,7 +8,7 @@ use kvd_backup::entries::{Noted, decode, encode};
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::codec::command_name;
 use kvd_core::command::Entry;
-use kvd_core::snapshot::etcd::Replay;
+use kvd_etcd_files::wal::Replay;
 
 use crate::input::{Input, seed};
 use crate::state;

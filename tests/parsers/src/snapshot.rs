@@ -4,17 +4,16 @@
 //! - If a database of etcd passes the check, a cluster starts from it and takes a write.
 
 use bytes::{Bytes, BytesMut};
-use kvd_bbolt::Db;
 use kvd_core::codec::{DecodeError, encode_proposal};
 use kvd_core::command::{Command, Proposal};
-use kvd_core::snapshot::etcd::OWN;
-use kvd_core::snapshot::file::Plan;
 use kvd_core::snapshot::founding::Founding;
 use kvd_core::snapshot::proof::Proof;
 use kvd_core::snapshot::{Decoder, Piece};
 use kvd_core::state::State;
 use kvd_core::view::Access;
-use kvd_offline::{FileError, SnapshotFile};
+use kvd_etcd_files::bbolt::Db;
+use kvd_etcd_files::buckets::OWN;
+use kvd_etcd_files::{FileError, Plan, SnapshotFile};
 
 use crate::input::{Input, WHOLE, chunks, seed};
 use crate::{bbolt, state};

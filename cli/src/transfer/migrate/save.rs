@@ -35,7 +35,7 @@ async fn note(old: &Side, plain: &Path, path: &Path) -> Result<(), Failure> {
     let left = leases::left(old).await?;
     let failed = |error: std::io::Error| Failure::error(format!("{}: {error}", path.display()));
     let mut file = PartFile::create(path).map_err(failed)?;
-    kvd_offline::note_lease_times(plain, &mut file, &left)
+    kvd_etcd_files::note_lease_times(plain, &mut file, &left)
         .map_err(|error| Failure::error(format!("{error:#}")))?;
     file.finish().map_err(failed)
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kvd_offline::{EtcdDatabase, StorageVersion};
+use kvd_etcd_files::{EtcdDatabase, StorageVersion};
 
 use crate::cluster::defrag;
 use crate::failure::Failure;

@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use kvd_offline::{FileError, SnapshotFile};
+use kvd_etcd_files::{FileError, SnapshotFile};
 
 pub(super) use self::part_file::PartFile;
 pub(super) use self::save::save;

@@ -75,7 +75,7 @@ impl Restore {
             flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)));
         let etcds_folder = || is_etcds.then(|| PathBuf::from(format!("{}.etcd", self.name)));
         let data_dir = self.data_dir.clone().or_else(etcds_folder);
-        let options = kvd_offline::Restore {
+        let options = kvd_backup::Restore {
             file: file.clone(),
             data_dir,
             flags: flags.collect(),
@@ -100,8 +100,8 @@ impl Restore {
     /// Restores a file or a backup. Also returns the lines that say which state the backup gave.
     async fn restore(
         &self,
-        options: &kvd_offline::Restore,
-    ) -> Result<(kvd_offline::Restored, Vec<String>), Failure> {
+        options: &kvd_backup::Restore,
+    ) -> Result<(kvd_backup::Restored, Vec<String>), Failure> {
         let failure = |error| Failure::error(format!("{error:#}"));
         if !backups::is_location(&options.file) {
             if self.selection.is_given() {
@@ -115,7 +115,7 @@ impl Restore {
                     options.file.display()
                 )));
             }
-            return Ok((kvd_offline::restore(options).map_err(failure)?, Vec::new()));
+            return Ok((kvd_backup::restore(options).map_err(failure)?, Vec::new()));
         }
         options.check().map_err(failure)?;
         // The data directory's disk must have free space anyway.
@@ -123,7 +123,7 @@ impl Restore {
         let scratch = existing.find(|path| path.is_dir()).unwrap_or(Path::new("."));
         let (recovered, lines) =
             self.selection.recover(&options.file, scratch, self.skip_hash_check).await?;
-        Ok((kvd_offline::restore_from(recovered.state, options).map_err(failure)?, lines))
+        Ok((kvd_backup::restore_from(recovered.state, options).map_err(failure)?, lines))
     }
 
     /// Allows both or neither. Skipping without compaction would leave a hole in the history; compaction without

@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use kvd_core::ids::{Index, Revision};
 use kvd_core::mutants::{Mutant, active};
 
-use super::{Damaged, Directory, Moment, Name, Point, Recorded, Roster, Route};
+use super::{Damaged, HistoryDirectory, Moment, Name, Point, Recorded, Roster, Route};
 use super::{Span, clock, shown};
 use crate::store::Object;
 
@@ -36,7 +36,7 @@ impl Part {
 /// The files in the directory of a history.
 #[derive(Clone, Debug)]
 pub(crate) struct History {
-    pub(crate) directory: Directory,
+    pub(crate) directory: HistoryDirectory,
     pub(super) rosters: BTreeSet<(Duration, Roster)>,
     /// With the size of each.
     pub(super) snapshots: BTreeMap<Point, u64>,
@@ -48,7 +48,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn empty(directory: Directory) -> Self {
+    pub(crate) fn empty(directory: HistoryDirectory) -> Self {
         Self {
             directory,
             rosters: BTreeSet::new(),
@@ -65,7 +65,8 @@ impl History {
         for Object { path, bytes } in objects {
             let Some((directory, file)) = path.split_once('/') else { continue };
             let whole = file.split_once('#').map_or(file, |(whole, _)| whole);
-            let Some((directory, name)) = Directory::parse(directory).zip(Name::parse(whole))
+            let Some((directory, name)) =
+                HistoryDirectory::parse(directory).zip(Name::parse(whole))
             else {
                 continue;
             };

@@ -21,8 +21,8 @@ use kvd_core::mutants::{Mutant, active};
 
 use self::earlier::{Chain, Line};
 pub(crate) use self::history::History;
-pub use self::name::Position;
-pub(crate) use self::name::{Directory, Name, Point, Roster, SNAPSHOT};
+pub use self::name::StateId;
+pub(crate) use self::name::{HistoryDirectory, Name, Point, Roster};
 use crate::store::Object;
 
 /// The most by which the date of an entry may be late. If a date is less certain, a restore to that time is refused.
@@ -120,7 +120,7 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// Whether a directory at the top of a location has backups.
     pub(crate) fn has_backups(directory: &str) -> bool {
-        Directory::parse(directory).is_some()
+        HistoryDirectory::parse(directory).is_some()
             || earlier::is_chain(directory)
             || name::is_of_later_format(directory)
     }

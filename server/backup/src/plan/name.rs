@@ -23,11 +23,11 @@ use kvd_core::view::View;
 /// The format of backups that this release writes. Format 1 is in [`super::earlier`].
 pub(super) const FORMAT: u32 = 2;
 
-pub(crate) const SNAPSHOT: &str = "snapshot.db";
+pub(super) const SNAPSHOT: &str = "snapshot.db";
 
-/// A state of the cluster.
+/// Identifies a state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct StateId {
     /// Its last log entry.
     pub index: Index,
     /// The term of that entry.
@@ -38,8 +38,8 @@ pub struct Position {
     pub hash: u64,
 }
 
-impl Position {
-    /// The position of a View.
+impl StateId {
+    /// The id of a View's state.
     #[must_use]
     pub fn of(view: &View) -> Self {
         let at = view.at();
@@ -50,7 +50,7 @@ impl Position {
 /// A state, and when the cluster had it. Points are ordered without the time of day, which can be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Point {
-    pub(crate) at: Position,
+    pub(crate) at: StateId,
     /// How long leaders have written this history, by their monotonic clocks. Retention counts in it.
     pub(crate) uptime: Duration,
     /// The time of day on the leader.
@@ -61,7 +61,7 @@ impl Point {
     fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('_');
         let mut next = |prefix| fields.next()?.strip_prefix(prefix);
-        let at = Position {
+        let at = StateId {
             index: Index(next("")?.parse().ok()?),
             term: Term(next("t")?.parse().ok()?),
             revision: Revision(next("r")?.parse().ok()?),
@@ -74,7 +74,7 @@ impl Point {
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Position { index: Index(index), term, revision, hash } = self.at;
+        let StateId { index: Index(index), term, revision, hash } = self.at;
         // Colons would need quotes in a shell.
         let time = format_rfc3339_millis(self.time).to_string().replace(':', "-");
         let uptime = self.uptime.as_millis();
@@ -143,12 +143,12 @@ impl fmt::Display for Name {
 
 /// The directory of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Directory {
+pub(crate) struct HistoryDirectory {
     pub(crate) cluster: ClusterId,
     pub(crate) history: u32,
 }
 
-impl Directory {
+impl HistoryDirectory {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (cluster, history) = text.split_once('-')?.1.split_once('-')?;
         let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
@@ -162,7 +162,7 @@ impl Directory {
     }
 }
 
-impl fmt::Display for Directory {
+impl fmt::Display for HistoryDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "v{FORMAT}-{:016x}-{:08x}", self.cluster.0, self.history)
     }
@@ -174,5 +174,5 @@ pub(super) fn is_of_later_format(directory: &str) -> bool {
         return false;
     };
     format.parse().is_ok_and(|format: u32| format > FORMAT)
-        && Directory::parse(&format!("v{FORMAT}-{rest}")).is_some()
+        && HistoryDirectory::parse(&format!("v{FORMAT}-{rest}")).is_some()
 }

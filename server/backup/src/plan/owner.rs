@@ -8,7 +8,7 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_core::tables::{Member, Members};
 use ring::digest;
 
-use super::{Directory, History, Position, Roster};
+use super::{History, HistoryDirectory, Roster, StateId};
 
 /// Members in a roster, so that it fits into a file's name.
 const ROSTER_MAX: usize = 16;
@@ -35,7 +35,7 @@ pub(super) fn has_half(earlier: &Roster, later: &Roster) -> bool {
 ///
 /// `own` must have all entries that were committed before the listing. `term` is that of the recorded index in the
 /// leader's log, if the log still has it.
-pub(crate) fn has_passed(recorded: Position, own: Position, term: Option<Term>) -> bool {
+pub(crate) fn has_passed(recorded: StateId, own: StateId, term: Option<Term>) -> bool {
     let is_before = recorded.index < own.index
         && recorded.term <= own.term
         && recorded.revision <= own.revision;
@@ -45,8 +45,12 @@ pub(crate) fn has_passed(recorded: Position, own: Position, term: Option<Term>) 
 
 /// The directory for a new history. It is not random, so that the next leader chooses the same one if the store does
 /// not list it yet.
-pub(crate) fn new_directory(cluster: ClusterId, own: &Roster, taken: &[History]) -> Directory {
-    let mut directory = Directory { cluster, history: hash(&format!("{cluster} {own:?}")) };
+pub(crate) fn new_directory(
+    cluster: ClusterId,
+    own: &Roster,
+    taken: &[History],
+) -> HistoryDirectory {
+    let mut directory = HistoryDirectory { cluster, history: hash(&format!("{cluster} {own:?}")) };
     while taken.iter().any(|history| history.directory == directory) {
         directory.history = directory.history.wrapping_add(0x9e37_79b9);
     }

@@ -5,7 +5,7 @@ use kvd_core::ids::Term;
 use super::earlier::Content;
 use super::*;
 
-const DIRECTORY: Directory = Directory { cluster: ClusterId(7), history: 10 };
+const DIRECTORY: HistoryDirectory = HistoryDirectory { cluster: ClusterId(7), history: 10 };
 
 fn at(seconds: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000 + seconds)
@@ -14,7 +14,7 @@ fn at(seconds: u64) -> SystemTime {
 /// A point whose revision is its index.
 fn point(index: u64, uptime: u64, time: u64) -> Point {
     let revision = Revision(index.cast_signed());
-    let position = Position { index: Index(index), term: Term(2), revision, hash: index };
+    let position = StateId { index: Index(index), term: Term(2), revision, hash: index };
     Point { at: position, uptime: Duration::from_secs(uptime), time: at(time) }
 }
 

@@ -10,7 +10,7 @@ use kvd_core::codec::command_name;
 use kvd_core::ids::{Index, Revision};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::View;
-use kvd_offline::{FileError, SnapshotFile};
+use kvd_etcd_files::{FileError, SnapshotFile};
 
 use super::Recovered;
 use crate::part::{Dated, Reader};

@@ -15,8 +15,7 @@ use object_store::path::Path;
 use object_store::{ClientConfigKey, GetOptions, GetRange, ObjectStore as _, ObjectStoreExt as _};
 use url::Url;
 
-use super::{Chunks, Object, Store, Wanted};
-use crate::plan::SNAPSHOT;
+use super::{Chunks, Object, Store, Timeout, Wanted, if_found};
 
 /// Timeout of a request without data, and of the wait for the next bytes of a response.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,8 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The slowest upload that does not time out at the first attempt.
 const UPLOAD_BYTES_PER_SECOND: u64 = 4 << 10;
 
-/// The longest timeout of one request. The upload of a snapshot gets it at once, because the journal does not wait
-/// for it, and because a gateway may respond only when it has passed the data on.
+/// The longest timeout of one request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) struct Bucket {
@@ -61,13 +59,13 @@ impl Bucket {
     /// Waits for a request that sends this many bytes of a file.
     async fn upload<T>(
         &self,
-        path: &str,
+        timeout: Timeout,
         bytes: usize,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> io::Result<T> {
-        match path.ends_with(SNAPSHOT) {
-            true => within(TIMEOUT_MAX, request).await,
-            false => self.in_time(bytes, request).await,
+        match timeout {
+            Timeout::Longest => within(TIMEOUT_MAX, request).await,
+            Timeout::Adaptive => self.in_time(bytes, request).await,
         }
     }
 
@@ -104,11 +102,6 @@ async fn within<T>(
     Ok(result?)
 }
 
-fn if_found(result: io::Result<()>) -> io::Result<()> {
-    result
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
 impl Store for Bucket {
     async fn list(&self, is_wanted: Wanted) -> io::Result<Vec<Object>> {
         let (client, root) = self.at("")?;
@@ -135,14 +128,14 @@ impl Store for Bucket {
         Ok(chunks.boxed_local())
     }
 
-    async fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
+    async fn put(&self, path: &str, content: Bytes, timeout: Timeout) -> io::Result<()> {
         let (client, key) = self.at(path)?;
-        self.upload(path, content.len(), client.put(&key, content.into())).await.map(drop)
+        self.upload(timeout, content.len(), client.put(&key, content.into())).await.map(drop)
     }
 
     async fn delete(&self, path: &str) -> io::Result<()> {
         let (client, key) = self.at(path)?;
-        if_found(self.in_time(0, client.delete(&key)).await)
+        if_found(self.in_time(0, client.delete(&key)).await).map(drop)
     }
 
     async fn begin(&self, path: &str) -> io::Result<String> {
@@ -156,9 +149,11 @@ impl Store for Bucket {
         id: &str,
         number: usize,
         chunk: Bytes,
+        timeout: Timeout,
     ) -> io::Result<String> {
         let ((client, key), id) = (self.at(path)?, id.to_owned());
-        let part = self.upload(path, chunk.len(), client.put_part(&key, &id, number, chunk.into()));
+        let part =
+            self.upload(timeout, chunk.len(), client.put_part(&key, &id, number, chunk.into()));
         Ok(part.await?.content_id)
     }
 
@@ -171,7 +166,7 @@ impl Store for Bucket {
 
     async fn abort(&self, path: &str, id: &str) -> io::Result<()> {
         let ((client, key), id) = (self.at(path)?, id.to_owned());
-        if_found(self.in_time(0, client.abort_multipart(&key, &id)).await)
+        if_found(self.in_time(0, client.abort_multipart(&key, &id)).await).map(drop)
     }
 }
 

@@ -4,7 +4,7 @@
 //! directory store of `object_store` cannot do that, and it hides the files of interrupted uploads.
 
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use ring::rand::{SystemRandom, generate};
 
-use super::{Chunks, Object, Store, Wanted};
+use super::{Chunks, Object, Store, Timeout, Wanted, if_found};
 
 /// Bytes that are read at once.
 const READ_BYTES: u64 = 1 << 20;
@@ -85,10 +85,10 @@ impl Store for Directory {
         Ok(chunks.boxed_local())
     }
 
-    async fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
+    async fn put(&self, path: &str, content: Bytes, timeout: Timeout) -> io::Result<()> {
         let id = self.begin(path).await?;
         let stored = async {
-            self.append(path, &id, 0, content).await?;
+            self.append(path, &id, 0, content, timeout).await?;
             self.complete(path, &id, Vec::new()).await
         };
         let stored = stored.await;
@@ -114,7 +114,14 @@ impl Store for Directory {
         Ok(id)
     }
 
-    async fn append(&self, path: &str, id: &str, _: usize, chunk: Bytes) -> io::Result<String> {
+    async fn append(
+        &self,
+        path: &str,
+        id: &str,
+        _: usize,
+        chunk: Bytes,
+        _: Timeout,
+    ) -> io::Result<String> {
         blocking(self.chunks(path, id)?, move |file| {
             let mut file = File::options().append(true).open(file)?;
             file.write_all(&chunk)?;
@@ -148,14 +155,6 @@ async fn blocking<T: Send + 'static>(
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     };
     tokio::task::spawn_blocking(work).await?
-}
-
-/// `None` if the file does not exist, because another member can delete it at any time.
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 /// The names and paths in a directory.

@@ -22,6 +22,16 @@ pub struct Object {
     pub bytes: u64,
 }
 
+/// How long a request that sends data may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timeout {
+    /// By its size and by how quick earlier requests were, so that a lost request delays the journal only briefly.
+    Adaptive,
+    /// The longest timeout, for snapshots: the journal does not wait for them, and a gateway may respond only when it
+    /// has passed the data on.
+    Longest,
+}
+
 /// Stores files, each whole or not at all. An operation that fails may still take effect, even later, and a listing may
 /// lack the newest files.
 #[expect(async_fn_in_trait, reason = "backups run on one thread, so the futures need not be Send")]
@@ -36,7 +46,7 @@ pub trait Store {
     async fn get(&self, path: &str, offset: u64) -> io::Result<Chunks>;
 
     /// Stores a file at once.
-    async fn put(&self, path: &str, content: Bytes) -> io::Result<()>;
+    async fn put(&self, path: &str, content: Bytes, timeout: Timeout) -> io::Result<()>;
 
     /// Deletes a file, if it exists.
     async fn delete(&self, path: &str) -> io::Result<()>;
@@ -45,8 +55,14 @@ pub trait Store {
     async fn begin(&self, path: &str) -> io::Result<String>;
 
     /// Stores the next chunk, counted from zero, and returns its receipt.
-    async fn append(&self, path: &str, id: &str, number: usize, chunk: Bytes)
-    -> io::Result<String>;
+    async fn append(
+        &self,
+        path: &str,
+        id: &str,
+        number: usize,
+        chunk: Bytes,
+        timeout: Timeout,
+    ) -> io::Result<String>;
 
     /// Makes the chunks with these receipts a file.
     async fn complete(&self, path: &str, id: &str, receipts: Vec<String>) -> io::Result<()>;
@@ -85,10 +101,10 @@ impl Location {
         }))
     }
 
-    /// Takes the permissions of the host's other users from the backups that release a91b04f wrote.
-    pub fn make_private(&self) -> anyhow::Result<()> {
+    /// Takes the permissions of the host's other users from the directories that `is_wanted` accepts.
+    pub(crate) fn restrict(&self, is_wanted: fn(&str) -> bool) -> anyhow::Result<()> {
         match &self.0 {
-            Kind::Directory(directory) => directory.restrict(crate::plan::earlier::is_chain),
+            Kind::Directory(directory) => directory.restrict(is_wanted),
             Kind::Bucket(_) => Ok(()),
         }
     }
@@ -113,8 +129,8 @@ impl Store for Location {
         either!(self.get(path, offset))
     }
 
-    async fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
-        either!(self.put(path, content))
+    async fn put(&self, path: &str, content: Bytes, timeout: Timeout) -> io::Result<()> {
+        either!(self.put(path, content, timeout))
     }
 
     async fn delete(&self, path: &str) -> io::Result<()> {
@@ -131,8 +147,9 @@ impl Store for Location {
         id: &str,
         number: usize,
         chunk: Bytes,
+        timeout: Timeout,
     ) -> io::Result<String> {
-        either!(self.append(path, id, number, chunk))
+        either!(self.append(path, id, number, chunk, timeout))
     }
 
     async fn complete(&self, path: &str, id: &str, receipts: Vec<String>) -> io::Result<()> {
@@ -141,5 +158,13 @@ impl Store for Location {
 
     async fn abort(&self, path: &str, id: &str) -> io::Result<()> {
         either!(self.abort(path, id))
+    }
+}
+
+/// `None` if the file does not exist, because another member can delete it at any time.
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
     }
 }

@@ -15,7 +15,7 @@ use super::timeline::Note;
 use super::{Member, Step, Writer};
 use crate::part::{self, Dated};
 use crate::plan::{Name, Point};
-use crate::store::Store;
+use crate::store::{Store, Timeout};
 
 /// Interval between two parts, and so the most that the loss of the cluster costs while the store works.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -138,7 +138,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             bytes.extend_from_slice(checksum.finish().as_ref());
             Ok(Some((bytes.into(), None)))
         });
-        let written = self.repository.write(&path, content).await;
+        let written = self.repository.write(&path, content, Timeout::Adaptive).await;
         written
             .or_else(|error| if active(Mutant::FailedPutAssumed) { Ok(()) } else { Err(error) })?;
         Ok(Some(end))

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::timeline::{Note, Now, Timeline};
-use crate::plan::Position;
+use crate::plan::StateId;
 use crate::repository::Repository;
 use crate::store::Store;
 
@@ -67,7 +67,7 @@ pub trait Member {
     fn keep_log_after(&self, index: Index);
 
     /// Its state as a file that ends with its SHA-256.
-    async fn snapshot(&self) -> anyhow::Result<(Position, Content)>;
+    async fn snapshot(&self) -> anyhow::Result<(StateId, Content)>;
 
     /// Publishes the health of the backup; `None` if this member writes none.
     fn report(&self, health: Option<&Health>);
@@ -218,7 +218,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
     }
 
     fn note(&self, confirmed: Option<Now>) -> Note {
-        let at = Position::of(&self.member.view());
+        let at = StateId::of(&self.member.view());
         self.timeline.borrow_mut().note(at, self.now(), confirmed)
     }
 

@@ -14,7 +14,7 @@ use super::tenure::Tenure;
 use super::{Content, Member, Step, Writer};
 use crate::plan::{History, Name, Point, retention};
 use crate::repository::ReadError;
-use crate::store::Store;
+use crate::store::{Store, Timeout};
 
 /// Backoff after the first failed snapshot. It doubles, because each attempt may upload the whole state.
 const BACKOFF: Duration = Duration::from_secs(10);
@@ -105,7 +105,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
     }
 
     async fn store_checked(&self, path: &str, content: Content) -> anyhow::Result<()> {
-        self.repository.write(path, content).await?;
+        self.repository.write(path, content, Timeout::Longest).await?;
         let checked = self.repository.check(path).await;
         if matches!(checked, Err(ReadError::Damaged(..))) {
             let _avoided_by_restores = self.repository.remove(path).await;

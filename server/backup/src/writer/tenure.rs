@@ -12,7 +12,7 @@ use kvd_core::mutants::{Mutant, active};
 use tokio::time::{Instant, sleep};
 
 use super::{Member, Step, Writer};
-use crate::plan::{Directory, History, Name, Point, Position, Roster, owner};
+use crate::plan::{History, HistoryDirectory, Name, Point, Roster, StateId, owner};
 use crate::repository::ReadError;
 use crate::store::Store;
 use crate::{entries, part};
@@ -26,7 +26,7 @@ const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
 /// A leader's progress in its history.
 pub(super) struct Tenure {
-    pub(super) directory: Directory,
+    pub(super) directory: HistoryDirectory,
     /// The history's uptime when this leader took over, and that instant.
     began: (Duration, Instant),
     /// The newest stored roster.
@@ -141,7 +141,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
     async fn histories(&self) -> anyhow::Result<Vec<History>> {
         let cluster = self.member.cluster();
         let is_wanted =
-            move |name: &str| Directory::parse(name).is_some_and(|it| it.cluster == cluster);
+            move |name: &str| HistoryDirectory::parse(name).is_some_and(|it| it.cluster == cluster);
         let objects = self.repository.store.list(Arc::new(is_wanted)).await;
         Ok(History::all(&objects.context("listing the backups")?))
     }
@@ -176,7 +176,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
         let Some(Point { at, .. }) = history.last() else { return Ok(true) };
         let entries = self.member.entries_after(Index(at.index.0.saturating_sub(1))).await?;
         let term = entries.and_then(|entries| Some(entries.first()?.log_id.term));
-        if !owner::has_passed(at, Position::of(&self.member.view()), term) {
+        if !owner::has_passed(at, StateId::of(&self.member.view()), term) {
             return Ok(false);
         }
         // A cluster whose disks were set back uses the same terms again, so only the entries can tell.

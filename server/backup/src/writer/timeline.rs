@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use kvd_core::ids::Index;
 
-use crate::plan::Position;
+use crate::plan::StateId;
 
 /// Notes that are kept: more than a minute at full precision, and an hour of those that were thinned out.
 const NOTES_MAX: usize = 12_000;
@@ -21,7 +21,7 @@ pub(super) type Now = (SystemTime, Duration);
 /// A state that this member had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Note {
-    pub(super) at: Position,
+    pub(super) at: StateId,
     /// When the member first had it, by the time of day.
     pub(super) seen: SystemTime,
     /// The same, as the time since the member's start.
@@ -38,7 +38,7 @@ impl Timeline {
     /// Notes the member's present state, and returns the note.
     pub(super) fn note(
         &mut self,
-        at: Position,
+        at: StateId,
         (seen, uptime): Now,
         confirmed: Option<Now>,
     ) -> Note {
@@ -96,8 +96,7 @@ mod tests {
         let time = |index| SystemTime::UNIX_EPOCH + Duration::from_millis(20 * index);
         let count = 3600 * 50;
         for index in 1..=count {
-            let at =
-                Position { index: Index(index), term: Term(1), revision: Revision(1), hash: 0 };
+            let at = StateId { index: Index(index), term: Term(1), revision: Revision(1), hash: 0 };
             let now = (time(index), Duration::from_millis(20 * index));
             timeline.note(at, now, (index % 50 == 1).then_some(now));
         }

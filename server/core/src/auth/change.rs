@@ -2,123 +2,18 @@
 
 use bytes::Bytes;
 
-use super::{Auth, AuthError, Permission, ROOT, Role, User};
+use super::{Auth, AuthChange, AuthError, Permission, ROOT, Role, User};
 use crate::ids::Index;
-
-/// A change of users and roles.
-#[derive(Clone, PartialEq, Eq)]
-pub enum AuthChange {
-    /// Turns authentication on.
-    Enable {
-        /// See [`Auth::token_key`].
-        token_key: Bytes,
-    },
-    /// Turns authentication on in a cluster whose members all keep the secret out of files.
-    EnablePrivately {
-        /// See [`Auth::token_key`].
-        token_key: Bytes,
-    },
-    /// Replaces the secret, if [`Auth::needs_token_key`].
-    ReplaceTokenKey {
-        /// The new one.
-        token_key: Bytes,
-    },
-    /// Turns authentication off.
-    Disable,
-    /// Adds a user.
-    UserAdd {
-        /// The name.
-        name: String,
-        /// The password's hash; `None` for a user without password.
-        password: Option<String>,
-    },
-    /// Deletes a user.
-    UserDelete {
-        /// The name.
-        name: String,
-    },
-    /// Replaces a user's password.
-    UserPassword {
-        /// The name.
-        name: String,
-        /// The password's hash.
-        password: String,
-    },
-    /// Gives a role to a user.
-    UserGrant {
-        /// The user.
-        user: String,
-        /// The role.
-        role: String,
-    },
-    /// Takes a role from a user.
-    UserRevoke {
-        /// The user.
-        user: String,
-        /// The role.
-        role: String,
-    },
-    /// Adds a role.
-    RoleAdd {
-        /// The name.
-        name: String,
-    },
-    /// Deletes a role, and takes it from all users.
-    RoleDelete {
-        /// The name.
-        name: String,
-    },
-    /// Gives a permission to a role.
-    RoleGrant {
-        /// The role.
-        role: String,
-        /// The permission.
-        permission: Permission,
-    },
-    /// Takes a permission from a role.
-    RoleRevoke {
-        /// The role.
-        role: String,
-        /// The permission's first key.
-        key: Bytes,
-        /// Its end.
-        range_end: Bytes,
-    },
-}
 
 /// A part of users and roles that a change has modified.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Touched {
+pub(crate) enum Touched {
     /// The fields of [`Auth`] itself.
     Auth,
     /// A user.
     User(String),
     /// A role.
     Role(String),
-}
-
-/// Passwords and secrets are left out.
-impl std::fmt::Debug for AuthChange {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Enable { .. } | Self::EnablePrivately { .. } => f.write_str("Enable"),
-            Self::ReplaceTokenKey { .. } => f.write_str("ReplaceTokenKey"),
-            Self::Disable => f.write_str("Disable"),
-            Self::UserAdd { name, .. } => write!(f, "UserAdd({name:?})"),
-            Self::UserDelete { name } => write!(f, "UserDelete({name:?})"),
-            Self::UserPassword { name, .. } => write!(f, "UserPassword({name:?})"),
-            Self::UserGrant { user, role } => write!(f, "UserGrant({user:?}, {role:?})"),
-            Self::UserRevoke { user, role } => write!(f, "UserRevoke({user:?}, {role:?})"),
-            Self::RoleAdd { name } => write!(f, "RoleAdd({name:?})"),
-            Self::RoleDelete { name } => write!(f, "RoleDelete({name:?})"),
-            Self::RoleGrant { role, permission } => {
-                write!(f, "RoleGrant({role:?}, {permission:?})")
-            }
-            Self::RoleRevoke { role, key, range_end } => {
-                write!(f, "RoleRevoke({role:?}, {key:?}, {range_end:?})")
-            }
-        }
-    }
 }
 
 impl Auth {

@@ -7,12 +7,13 @@ use proptest::prelude::*;
 use super::*;
 use crate::codec::encode_auth;
 use crate::command::{Command, DeleteRange, Put, Txn, TxnOp};
-use crate::excess::Excess;
+use crate::excess::{Excess, check_auth};
 use crate::ids::LeaseId;
 use crate::limits::{
     AUTH_BYTES_MAX, AUTH_ITEM_BYTES_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX,
     PERMISSION_KEY_BYTES_MAX,
 };
+use crate::range::KeyRange;
 
 const LETTERS: [&str; 8] = ["", "\0", "a", "b", "c", "d", "e", "\u{7f}"];
 
@@ -293,8 +294,8 @@ fn changes_beyond_a_limit_are_refused() {
         (&|bytes| allow("r", "a", &long(bytes)), PERMISSION_KEY_BYTES_MAX, Excess::PermissionKey),
     ];
     for (change, limit, excess) in limited {
-        assert_eq!(auth.check_limits(&change(limit)), Ok(()));
-        assert_eq!(auth.check_limits(&change(limit + 1)), Err(excess));
+        assert_eq!(check_auth(&auth, &change(limit)), Ok(()));
+        assert_eq!(check_auth(&auth, &change(limit + 1)), Err(excess));
     }
 
     // The state machine takes what an earlier release has put into the log.
@@ -303,14 +304,14 @@ fn changes_beyond_a_limit_are_refused() {
         &mut auth,
         [allow("r", &huge, ""), allow("r", "old", ""), add_role(&huge), give("a", &huge)],
     );
-    assert_eq!(auth.check_limits(&allow("r", "new", "")), Err(Excess::Role));
-    assert_eq!(auth.check_limits(&give("a", ROOT)), Err(Excess::User));
-    assert_eq!(auth.check_limits(&add_role("new")), Ok(()));
+    assert_eq!(check_auth(&auth, &allow("r", "new", "")), Err(Excess::Role));
+    assert_eq!(check_auth(&auth, &give("a", ROOT)), Err(Excess::User));
+    assert_eq!(check_auth(&auth, &add_role("new")), Ok(()));
     auth.bytes = AUTH_BYTES_MAX;
-    assert_eq!(auth.check_limits(&add_role("new")), Err(Excess::Auth));
+    assert_eq!(check_auth(&auth, &add_role("new")), Err(Excess::Auth));
     let delete = AuthChange::RoleDelete { name: huge };
     for adds_nothing in [allow("r", "old", ""), give("a", "r"), add_role("r"), hash(60), delete] {
-        assert_eq!(auth.check_limits(&adds_nothing), Ok(()));
+        assert_eq!(check_auth(&auth, &adds_nothing), Ok(()));
     }
 }
 

@@ -6,9 +6,7 @@
 use bytes::Bytes;
 
 use super::proposal::{TRACED, VERSION, command_number};
-use crate::auth::Auth;
 use crate::checkpoint::Table;
-use crate::view::View;
 
 /// The highest number of a command in the first format.
 const FIRST_COMMANDS: u8 = 14;
@@ -55,12 +53,6 @@ impl Format {
             | Table::Answer => Self::First,
             Table::Auth => Self::Second,
         }
-    }
-
-    /// The oldest format that has all rows of this state.
-    #[must_use]
-    pub fn of_state(view: &View) -> Self {
-        if **view.auth() == Auth::default() { Self::First } else { Self::of_rows(Table::Auth) }
     }
 }
 

@@ -8,9 +8,8 @@ use super::DecodeError;
 use super::wire::{Reader, Writer};
 use crate::checkpoint::Meta;
 use crate::command::Membership;
-use crate::ids::{ChangeId, Incarnation, Index, LogId, MemberId, Revision};
+use crate::ids::{ChangeId, Index, LogId, MemberId, Revision};
 use crate::lease::table::LeaseTerms;
-use crate::tables::Member;
 
 /// Version of the formats in this file.
 const VERSION: u8 = 1;
@@ -120,48 +119,6 @@ pub(crate) fn decode_lease(input: Bytes) -> Result<LeaseTerms, DecodeError> {
         return Err(DecodeError::Contradiction("a lease that notes no time left"));
     }
     Ok(LeaseTerms { ttl_seconds, granted_at, remaining_seconds })
-}
-
-/// Row of a member.
-pub(crate) fn encode_member(member: &Member) -> Bytes {
-    let mut out = Writer::versioned(VERSION);
-    out.bytes(member.name.as_bytes());
-    out.strings(&member.peer_urls);
-    out.strings(&member.client_urls);
-    out.u8(match (member.is_learner, member.seat_reserved) {
-        (false, false) => VOTER,
-        (true, _) => LEARNER,
-        (false, true) => SEAT_RESERVED,
-    });
-    out.option(member.incarnation, |out, incarnation| out.u64(incarnation.0));
-    out.finish()
-}
-
-/// The member's role in its row; only append new numbers.
-const VOTER: u8 = 0;
-const LEARNER: u8 = 1;
-const SEAT_RESERVED: u8 = 2;
-
-/// Reads the row of a member.
-pub(crate) fn decode_member(input: Bytes) -> Result<Member, DecodeError> {
-    let mut input = Reader::versioned(input, VERSION)?;
-    let mut member = Member {
-        name: input.string()?,
-        peer_urls: input.strings()?,
-        client_urls: input.strings()?,
-        is_learner: false,
-        seat_reserved: false,
-        incarnation: None,
-    };
-    match input.u8()? {
-        VOTER => {}
-        LEARNER => member.is_learner = true,
-        SEAT_RESERVED => member.seat_reserved = true,
-        found => return Err(DecodeError::Tag { what: "part of a member", found }),
-    }
-    member.incarnation = input.option(|input| input.u64().map(Incarnation))?;
-    input.finish()?;
-    Ok(member)
 }
 
 /// A block's first change and sequence as a row's id: big-endian, so rows have the same order as blocks.

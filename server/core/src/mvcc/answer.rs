@@ -5,14 +5,13 @@
 
 use std::borrow::Cow;
 
-use super::history::ReadError;
 use super::range::{Count, Price, Selected};
 use super::read::Reader;
 use crate::command::{DeleteRange, Put, RangeQuery};
 use crate::ids::Revision;
 use crate::limits::ANSWER_OP_BYTES;
 use crate::meter::Meter;
-use crate::outcome::{DeleteAnswer, Fatal, OpAnswer, PutAnswer};
+use crate::outcome::{DeleteAnswer, Fatal, OpAnswer, PutAnswer, ReadError};
 use crate::range::KeyRange;
 
 /// An operation that runs, alone or in a transaction.

@@ -1,6 +1,5 @@
 //! Encoded range answers. A record is stored in the form in which it is sent, so it is copied once and never decoded.
 
-use super::history::ReadError;
 use super::index::LiveKey;
 use super::range::{Count, Price, is_in_key_order};
 use super::read::Reader;
@@ -10,7 +9,10 @@ use crate::command::RangeQuery;
 use crate::ids::Revision;
 use crate::limits::{ANSWER_BYTES_AHEAD, ANSWER_BYTES_MAX, ANSWER_PIECE_BYTES};
 use crate::meter::Meter;
-use crate::outcome::{EncodedKvs, Rejection};
+use crate::outcome::{ReadError, Rejection};
+
+/// Free bytes before the keys, for headers.
+pub(crate) const ROOM: usize = 64;
 
 /// Field 2 of `RangeResponse`, length-prefixed.
 const KVS: u8 = 2 << 3 | 2;
@@ -21,7 +23,7 @@ const PIECES_HELD: u64 = 4;
 /// The memory of a sorted answer's keys, until their records are read.
 const LISTED: Price = Price { fixed: size_of::<LiveKey>() as u64, copies: 0 };
 
-/// Like [`EncodedRange`](crate::outcome::EncodedRange), but without a View to read from later.
+/// Like [`EncodedRange`](crate::view::EncodedRange), but without a View to read from later.
 pub(crate) struct Found {
     pub(crate) kvs: Encoded,
     pub(crate) more: bool,
@@ -29,7 +31,7 @@ pub(crate) struct Found {
 }
 
 pub(crate) enum Encoded {
-    /// See [`EncodedKvs::Whole`].
+    /// The keys, after [`ROOM`] free bytes.
     Whole(Vec<u8>),
     /// Keys with too many bytes to copy them at once.
     Large(Large),
@@ -149,7 +151,7 @@ fn put_head(kvs: &mut Vec<u8>, length: usize) {
 /// Allocates memory for that many bytes of keys, with free space before and after them for what the sender adds.
 fn begin(bytes: u64) -> Vec<u8> {
     let room = usize::try_from(bytes).unwrap_or_default();
-    let mut kvs = Vec::with_capacity(2 * EncodedKvs::ROOM + room);
-    kvs.extend_from_slice(&[0; EncodedKvs::ROOM]);
+    let mut kvs = Vec::with_capacity(2 * ROOM + room);
+    kvs.extend_from_slice(&[0; ROOM]);
     kvs
 }

@@ -6,11 +6,10 @@
 
 use std::ops::ControlFlow;
 
-use super::history::ReadError;
 use super::read::Reader;
 use super::record::Record;
 use crate::ids::{ChangeId, Revision};
-use crate::outcome::{Fatal, Rejection};
+use crate::outcome::{Fatal, ReadError, Rejection};
 
 /// Answer of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,13 +29,13 @@ use bytes::Bytes;
 use self::cache::BlockCache;
 use self::directory::{Directory, Slot};
 pub use self::merge::Sparse;
-pub(crate) use self::run::Run;
+pub use self::run::Run;
 use super::block::Block;
 use super::record::Record;
 use crate::checkpoint::{BlockId, CheckpointStore, StoreError};
 use crate::ids::{ChangeId, Revision};
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX};
-use crate::outcome::Fatal;
+use crate::outcome::{Fatal, ReadError};
 
 /// Where a read may look for data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,29 +45,6 @@ pub enum Access {
     Memory,
     /// The checkpoint store too; the call can block.
     Disk,
-}
-
-/// Why a read failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    /// With [`Access::Memory`]: a block is not in memory, or the read takes too long. Read again with [`Access::Disk`]
-    /// on a thread that may block. With [`Access::Disk`]: no caller waits for the answer any more. With both: the read
-    /// has reached the limit of its [`Meter`](crate::meter::Meter).
-    #[error("a block is not in memory")]
-    Miss,
-    /// This member must stop.
-    #[error(transparent)]
-    Fatal(#[from] Fatal),
-}
-
-impl ReadError {
-    /// For reads with [`Access::Disk`], which never miss without a meter while a caller waits for them.
-    pub fn into_fatal(self) -> Fatal {
-        match self {
-            Self::Fatal(fatal) => fatal,
-            Self::Miss => Fatal::Invariant("a read that may use the disk missed a block".into()),
-        }
-    }
 }
 
 /// All changes in the store.
@@ -234,7 +211,7 @@ impl History {
 
     /// Reads a block from the store; `None` if it was freed.
     fn read(&self, id: BlockId) -> Result<Option<Arc<Block>>, Fatal> {
-        let bytes = self.store.block(id).map_err(store_failed)?;
+        let bytes = self.store.block(id).map_err(StoreError::into_fatal)?;
         bytes.map(|bytes| decode_block(id, bytes).map(Arc::new)).transpose()
     }
 
@@ -322,12 +299,4 @@ fn decode_block(id: BlockId, bytes: Bytes) -> Result<Block, Fatal> {
         return Err(Fatal::Store(format!("block {} begins at {}", id.first, block.first())));
     }
     Ok(block)
-}
-
-/// If the store fails or contradicts itself, the member must stop.
-pub(crate) fn store_failed(error: StoreError) -> Fatal {
-    match error {
-        StoreError::Corrupt(_) => Fatal::Store(error.to_string()),
-        StoreError::Failed(_) | StoreError::NoSpace => Fatal::Device(error.to_string()),
-    }
 }

@@ -308,6 +308,7 @@ impl KeyIndex {
 impl KeyEntry {
     /// Adds the newest change and returns the one that it replaces.
     fn push(&mut self, version: Version, latest: Latest) -> (Version, Latest) {
+        assert!(self.newest.change() < version.change(), "a key's changes are appended in order");
         if self.older.len() == self.older.capacity() {
             // Most keys have few versions, and all keys together may have millions: doubling would waste much.
             self.older.reserve_exact(1 + self.older.len() / 4);

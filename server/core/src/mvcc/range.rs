@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::history::ReadError;
 use super::index::LiveKey;
 use super::read::{Reader, Step, key_value};
 use super::record::Record;
@@ -16,7 +15,7 @@ use crate::command::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
 use crate::ids::Revision;
 use crate::limits::{ANSWER_KEY_BYTES, BLOCK_BYTES_MAX};
 use crate::meter::Meter;
-use crate::outcome::{RangeAnswer, Rejection};
+use crate::outcome::{RangeAnswer, ReadError, Rejection};
 use crate::range::KeyRange;
 
 /// Whether [`RangeAnswer::count`] must be exact, which can mean visiting every key of the range.

@@ -10,14 +10,14 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::Shared;
-use super::history::{Access, ReadError};
+use super::history::Access;
 use super::index::{Latest, LiveKey};
 use super::record::Record;
 use crate::event::KeyValue;
 use crate::ids::{ChangeId, Revision};
 use crate::limits::{INDEX_PAGE_KEYS, KEY_WORK, READ_KEYS_AHEAD};
 use crate::meter::{Meter, visited};
-use crate::outcome::{Fatal, Rejection};
+use crate::outcome::{Fatal, ReadError, Rejection};
 use crate::range::KeyRange;
 
 /// Keys in the first page. Many walks end early, so pages start small and grow.

@@ -25,13 +25,13 @@ const LENGTH: u8 = 2;
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub struct Record {
     /// Its position in history.
-    pub(crate) change: ChangeId,
+    pub change: ChangeId,
     /// Whether the change deleted the key.
-    pub(crate) tombstone: bool,
+    pub tombstone: bool,
     /// Its wire form.
-    pub(crate) bytes: Bytes,
+    pub bytes: Bytes,
 }
 
 /// The fields of a record, with the places of key and value in its bytes.
@@ -45,6 +45,15 @@ pub(crate) struct Fields {
 }
 
 impl Record {
+    /// A record from a file, if its bytes are a change at this position.
+    pub fn decode(change: ChangeId, tombstone: bool, bytes: Bytes) -> Result<Self, DecodeError> {
+        let record = Self { change, tombstone, bytes };
+        if record.fields()?.key.is_empty() {
+            return Err(DecodeError::Contradiction("a record has an empty key"));
+        }
+        Ok(record)
+    }
+
     /// A put. The bytes are copied, because a slice would keep the whole log entry in memory.
     pub(crate) fn put(change: ChangeId, kv: &KeyValue) -> Self {
         Self { change, tombstone: false, bytes: encode(kv) }

@@ -10,14 +10,13 @@ use std::ops::ControlFlow;
 
 pub use self::overlap::check_overlap;
 use super::answer::{Answers, Effect, Op};
-use super::history::ReadError;
 use super::index::LiveKey;
 use super::read::Reader;
 use super::write::{check_put_ignores, check_put_key, check_put_lease};
 use crate::command::{Compare, CompareOperator, CompareTarget, Txn, TxnOp};
 use crate::ids::{LeaseId, Revision};
 use crate::meter::Meter;
-use crate::outcome::{Fatal, OpAnswer, Rejection, TxnAnswer};
+use crate::outcome::{Fatal, OpAnswer, ReadError, Rejection, TxnAnswer};
 
 /// What a transaction will do.
 #[derive(Debug)]

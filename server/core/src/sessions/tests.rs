@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::ids::LogId;
-use crate::outcome::{Applied, Response};
+use crate::outcome::Response;
 
 const SMALL: Limits = Limits { window: 4, sessions_max: 3, answers_max: 6, answer_bytes_max: 40 };
 

@@ -1,4 +1,4 @@
-//! The header of the snapshot files that kvd wrote before it wrote etcd's databases. They are still read.
+//! The header of the snapshot files that kvd wrote in its first release. They are still read.
 //!
 //! ```text
 //!   head, 512 bytes of text | header, table rows, blocks, end: see crate::snapshot | zeros up to `size` | SHA-256

@@ -5,34 +5,19 @@ use bytes::Bytes;
 use super::State;
 use super::commands::Done;
 use super::keys::Written;
+use crate::admission::check_grant;
 use crate::checkpoint::Table;
 use crate::codec::encode_lease;
 use crate::command::{LeaseExpire, LeaseGrant, LeaseRemaining, LeaseRenew};
 use crate::ids::{Index, LeaseId};
 use crate::lease::table::{LeaseChange, LeaseTerms};
-use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::mutants::{Mutant, active};
-use crate::mvcc::Shared;
 use crate::outcome::{Rejection, Response};
 use crate::tables::id_row;
 
 /// A lease's row id.
 pub(super) fn lease_row(id: LeaseId) -> Bytes {
     id_row(id.0.cast_unsigned())
-}
-
-/// Refuses a grant that is not possible.
-pub(crate) fn check_grant(shared: &Shared, grant: LeaseGrant) -> Result<(), Rejection> {
-    if grant.id == LeaseId(0) {
-        return Err(Rejection::LeaseNotFound);
-    }
-    if grant.ttl_seconds > LEASE_TTL_SECONDS_MAX {
-        return Err(Rejection::LeaseTtlTooLarge);
-    }
-    if shared.read().leases.contains(grant.id) {
-        return Err(Rejection::LeaseExists);
-    }
-    Ok(())
 }
 
 impl State {

@@ -14,7 +14,7 @@ use crate::codec::{DecodeError, decode_change_key, decode_lease, decode_marks};
 use crate::command::Membership;
 use crate::ids::{ChangeId, LeaseId, LogId, Revision};
 use crate::mutants::{Mutant, active};
-use crate::mvcc::history::{History, store_failed};
+use crate::mvcc::history::History;
 use crate::mvcc::index::{Latest, Version};
 use crate::mvcc::record::Record;
 use crate::mvcc::{Keys, Shared};
@@ -27,7 +27,7 @@ use crate::view::{Mark, StateHash, View, ViewParts};
 const COMPACT_KEYS: usize = 4096;
 
 pub(super) fn open(store: Arc<dyn CheckpointStore>, options: Options) -> Result<State, Fatal> {
-    let meta = store.meta().map_err(store_failed)?;
+    let meta = store.meta().map_err(StoreError::into_fatal)?;
     let fresh = meta.is_none();
     let meta = meta.unwrap_or_else(empty);
     let history = History::new(Arc::clone(&store), options.cache_bytes, meta.sequence + 1);
@@ -133,7 +133,7 @@ impl Recovery<'_> {
                 self.row(table, &id, row)
                     .map_err(|error| StoreError::Corrupt(format!("row of {table:?}: {error}")))
             })
-            .map_err(store_failed)?;
+            .map_err(StoreError::into_fatal)?;
         let found = self.rows.count() + self.dead_rows;
         if found != self.meta.rows && !active(Mutant::RowsBeforeMeta) {
             let expected = self.meta.rows;
@@ -179,7 +179,7 @@ impl Recovery<'_> {
         if let Some(fatal) = fatal {
             return Err(fatal);
         }
-        visited.map_err(store_failed)?;
+        visited.map_err(StoreError::into_fatal)?;
         let expected = self.meta.blocks;
         if found != expected {
             return Err(Fatal::Store(format!("{found} blocks instead of {expected}")));

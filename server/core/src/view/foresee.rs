@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::{Access, ReadError, View};
-use crate::admission::{check_alarms, check_rights, forbidden_key};
+use crate::admission::{check_alarms, check_grant, check_rights, forbidden_key, owned_id};
 use crate::auth::{Auth, AuthError, Need};
 use crate::command::{Actor, Command, Proposal};
 use crate::ids::{LeaseId, LogId};
@@ -16,14 +16,16 @@ use crate::mvcc::read::Reader;
 use crate::mvcc::write::check_put;
 use crate::mvcc::{compact, txn};
 use crate::outcome::{Applied, Rejection};
-use crate::query::QueryResult;
 use crate::range::KeyRange;
-use crate::state::{leases, requests};
 
 impl View {
     /// Refuses a command that the state machine would refuse in this View. The View's meter counts what applying it and
     /// its answer would cost.
-    pub fn foresee(&self, proposal: &Proposal, access: Access) -> QueryResult<()> {
+    pub fn foresee(
+        &self,
+        proposal: &Proposal,
+        access: Access,
+    ) -> Result<Result<(), Rejection>, ReadError> {
         let (command, reader) = (&proposal.command, self.reader(access));
         let admitted = check_alarms(&self.parts.tables, command)
             .and_then(|()| Ok(self.permits(proposal.actor.as_ref(), command)?));
@@ -48,7 +50,7 @@ impl View {
             Command::Compact(it) => {
                 compact::check(*it, self.revision(), self.compacted()).map(drop)
             }
-            Command::LeaseGrant(grant) => leases::check_grant(&self.parts.shared, *grant),
+            Command::LeaseGrant(grant) => check_grant(&self.parts.shared, *grant),
             Command::LeaseRevoke(revoke) => {
                 self.lease_terms(revoke.id).map(drop).ok_or(Rejection::LeaseNotFound)
             }
@@ -85,13 +87,14 @@ impl View {
     /// The remembered answer, if a request with the proposal's id was applied; an error if the id would be refused.
     ///
     /// Sessions are read as they are now, so the answer can name an entry that is not visible yet.
-    pub fn recall(&self, proposal: &Proposal) -> QueryResult<Option<Applied>> {
+    pub fn recall(
+        &self,
+        proposal: &Proposal,
+    ) -> Result<Result<Option<Applied>, Rejection>, ReadError> {
         let Some(id) = proposal.request_id else { return Ok(Ok(None)) };
-        let id = requests::owned(self.auth(), id, proposal.actor.as_ref());
+        let id = owned_id(self.auth(), id, proposal.actor.as_ref());
         Ok(match id.and_then(|id| self.parts.sessions.lock().recall(id)) {
-            Ok(Some((answer, index))) => {
-                Ok(Some(requests::repeated(answer, LogId { index, ..self.at() })?))
-            }
+            Ok(Some((answer, index))) => Ok(Some(answer.repeated(LogId { index, ..self.at() })?)),
             Ok(None) => Ok(None),
             Err(rejection) => Err(rejection),
         })

@@ -213,7 +213,9 @@ fn no_entry_costs_more_in_a_larger_store() {
                 (Err(Rejection::AnswerNotKept { .. }), Ok(_)) => outcomes[1] += 1,
                 (asked, unasked) => {
                     assert!(
-                        asked == unasked && leader.state.marks() == follower.state.marks(),
+                        asked == unasked
+                            && leader.state.revision_and_compacted()
+                                == follower.state.revision_and_compacted(),
                         "seed {seed}"
                     );
                     outcomes[2] += u32::from(asked == Err(Rejection::TooMuchWork));

@@ -11,10 +11,10 @@ use kvd_core::command::{
 };
 use kvd_core::ids::{LeaseId, Revision};
 use kvd_core::limits::{INDEX_PAGE_KEYS, READ_KEYS_AHEAD};
-use kvd_core::outcome::{EncodedKvs, RangeAnswer, Rejection, Response};
+use kvd_core::outcome::{RangeAnswer, Rejection, Response};
 use kvd_core::range::KeyRange;
 use kvd_core::state::{CompactProgress, Options, State};
-use kvd_core::view::{Access, ReadError, View};
+use kvd_core::view::{Access, EncodedKvs, ReadError, View};
 
 use crate::common;
 

@@ -99,7 +99,7 @@ fn a_repetition_changes_nothing_and_is_answered_as_the_first() {
     assert_eq!(again.log_id, state.applied());
     assert_eq!((again.revision, &again.outcome), (first.revision, &first.outcome));
     assert!(again.repeated && again.events.is_empty() && again.leases.is_empty());
-    assert_eq!(state.marks().0, Revision(4));
+    assert_eq!(state.revision_and_compacted().0, Revision(4));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn of_a_large_answer_the_revision_is_remembered() {
     let revision = first.revision;
     assert_eq!(again.outcome, Err(Rejection::AnswerNotKept { revision }));
     assert_eq!((again.repeated, again.revision), (true, revision));
-    assert_eq!(state.marks().0, revision);
+    assert_eq!(state.revision_and_compacted().0, revision);
 }
 
 /// Sessions, answers and the index of forgotten sessions survive a restart and are part of a snapshot.
@@ -281,7 +281,7 @@ proptest! {
                 false => common::entry(index, command),
             };
             plain.apply(&entry, true).expect("applies");
-            prop_assert_eq!(state.marks(), plain.marks());
+            prop_assert_eq!(state.revision_and_compacted(), plain.revision_and_compacted());
             if let Some(name) = name
                 && !refused
             {

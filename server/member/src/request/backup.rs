@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::ids::{Index, LogId, Revision};
-use kvd_core::snapshot::etcd::names_left_out;
-use kvd_core::snapshot::file::{FileStream, Plan};
 use kvd_core::view::{Access, ReadError};
+use kvd_etcd_files::{FileStream, Plan, names_left_out};
 use ring::digest;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 

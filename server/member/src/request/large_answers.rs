@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::limits::ANSWER_PIECE_BYTES;
-use kvd_core::pieces::KvPieces;
+use kvd_core::view::KvPieces;
 use tokio::sync::mpsc;
 
 use super::state_reader::{StateReader, taking_time};

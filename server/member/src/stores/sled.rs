@@ -75,7 +75,7 @@ fn open_live(
     if let Some(path) = data_dir.state() {
         let live = open_state(&path, disk, syncs)?;
         // Release a91b04f stored users under the first format.
-        data_dir.require(Format::of_state(&live.1.view())).map_err(at)?;
+        data_dir.require(live.1.view().format()).map_err(at)?;
         // Removes what the process had begun to build when it died.
         data_dir.remove_stale().map_err(at)?;
         return Ok(live);
@@ -207,7 +207,7 @@ impl Stores for SledStores {
             }
             opened => opened.map_err(failed)?,
         };
-        data_dir.require(Format::of_state(&state.view())).map_err(failed)?;
+        data_dir.require(state.view().format()).map_err(failed)?;
         let empty = std::mem::replace(&mut *self.shared.live(), home);
         empty.folder().leave();
         Ok(Some(state))

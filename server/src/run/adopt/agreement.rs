@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvd_offline::{EtcdMember, Position};
+use kvd_etcd_files::{EtcdMember, Position};
 use serde::{Deserialize, Serialize};
 
 /// The report of a member that has not joined a cluster yet.

@@ -18,12 +18,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
+use kvd_backup::{begin_log, write_first_state};
 use kvd_config::Config;
 use kvd_core::codec::{with_crc, without_crc};
 use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId, Term};
 use kvd_core::snapshot::founding::Founding;
 use kvd_core::tables::Member;
-use kvd_offline::{EtcdMember, Position, Seat, SnapshotFile, begin_log, write_first_state};
+use kvd_etcd_files::{EtcdMember, Position, Seat, SnapshotFile};
 use kvd_storage::datadir::{DataDir, Identity, settle};
 use kvd_storage::fs::RealDisk;
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 
 use anyhow::Context as _;
+use kvd_etcd_files::{EtcdMember, Position, Seat, SnapshotFile};
 use kvd_member::Dialer;
-use kvd_offline::{EtcdMember, Position, Seat, SnapshotFile};
 use tokio::sync::watch;
 
 use super::agreement::{Decision, Report, Stage, Step, next_step, next_step_alone};

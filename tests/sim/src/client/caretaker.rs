@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvd_offline::SnapshotFile;
+use kvd_etcd_files::SnapshotFile;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rand::rngs::StdRng;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use kvd_core::command::Membership;
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::founding::Founding;
+use kvd_etcd_files::{FileError, SnapshotFile};
 use kvd_member::stores::Stores as _;
-use kvd_offline::{FileError, SnapshotFile};
 use kvd_storage::fs::Disk;
 
 use super::{Machine, id};
@@ -44,7 +44,7 @@ impl Machine {
         rows.into_iter().for_each(put);
         let store = store.finish(&meta).and_then(|store| store.make_live());
         store.expect("memory has room");
-        let begun = kvd_offline::begin_log(&disk, "wal".as_ref(), meta.applied, 1);
+        let begun = kvd_backup::begin_log(&disk, "wal".as_ref(), meta.applied, 1);
         begun.expect("the disk is well");
     }
 

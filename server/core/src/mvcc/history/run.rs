@@ -1,8 +1,8 @@
 //! Reads all of history from its beginning to its end: many neighbouring blocks at once, which costs little more than
 //! reading one. The cache is left alone, because it would lose the blocks that clients read.
 
-use super::{Access, History, Parts, Piece, ReadError, decode_block, store_failed};
-use crate::checkpoint::BlockId;
+use super::{Access, History, Parts, Piece, ReadError, decode_block};
+use crate::checkpoint::{BlockId, StoreError};
 use crate::ids::ChangeId;
 use crate::mvcc::record::Record;
 use crate::outcome::Fatal;
@@ -15,17 +15,18 @@ const RUN_BLOCKS_MAX: usize = 64;
 
 /// Consecutive records, and the place where the next run begins.
 #[derive(Debug)]
-pub(crate) struct Run {
-    /// Records in order, some of which compaction may have removed from the index.
-    pub(crate) records: Vec<Record>,
+pub struct Run {
+    /// Records in order.
+    pub records: Vec<Record>,
     /// The first change of the next run; `None` after the last one.
-    pub(crate) next: Option<ChangeId>,
+    pub next: Option<ChangeId>,
     /// The number of blocks to read next.
-    pub(crate) blocks: usize,
+    pub blocks: usize,
 }
 
 impl History {
-    /// The next records from a change on, from about this many blocks. Begin with one block.
+    /// The next records from a change on, from about this many blocks. They include those that compaction has
+    /// removed from the index.
     pub(crate) fn run(
         &self,
         from: ChangeId,
@@ -64,7 +65,8 @@ impl History {
         if !stored.is_empty() && access == Access::Memory {
             return Err(ReadError::Miss);
         }
-        let mut blocks = self.store.some_blocks(&stored).map_err(store_failed)?.into_iter();
+        let mut blocks =
+            self.store.some_blocks(&stored).map_err(StoreError::into_fatal)?.into_iter();
         let mut records = Vec::new();
         for piece in pieces {
             match piece {

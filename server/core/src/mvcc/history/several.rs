@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Access, History, Parts, ReadError, RecordLocation, decode_block, store_failed};
-use crate::checkpoint::BlockId;
+use super::{Access, History, Parts, ReadError, RecordLocation, decode_block};
+use crate::checkpoint::{BlockId, StoreError};
 use crate::ids::ChangeId;
 use crate::mvcc::block::Block;
 use crate::mvcc::record::Record;
@@ -66,7 +66,8 @@ impl History {
         if access == Access::Memory {
             return Err(ReadError::Miss);
         }
-        let mut read = self.store.some_blocks(&missing).map_err(store_failed)?.into_iter();
+        let mut read =
+            self.store.some_blocks(&missing).map_err(StoreError::into_fatal)?.into_iter();
         for (id, block) in blocks.iter_mut().filter(|(_, block)| block.is_none()) {
             let Some(bytes) = read.next().flatten() else { continue };
             let decoded = Arc::new(decode_block(*id, bytes)?);

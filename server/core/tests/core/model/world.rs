@@ -10,10 +10,10 @@ use kvd_core::command::{Command, Entry, Proposal, RangeQuery, Txn};
 use kvd_core::event::{Event, EventKind, KeyValue};
 use kvd_core::ids::{Index, LogId, MemberId, Revision, Term};
 use kvd_core::mvcc::txn::check_overlap;
-use kvd_core::outcome::{Applied, EncodedKvs, Rejection};
+use kvd_core::outcome::{Applied, Rejection};
 use kvd_core::range::KeyRange;
 use kvd_core::state::CompactProgress;
-use kvd_core::view::{Access, ReadError, View};
+use kvd_core::view::{Access, EncodedKvs, ReadError, View};
 
 use super::hash::wire_kvs;
 use super::member::Member;

@@ -1,7 +1,7 @@
 //! Runs the election with crashes, lost and outdated reports, and etcds that start again, in seeded random orders.
 
+use kvd_etcd_files::Seat;
 use kvd_kit::settings::seeds;
-use kvd_offline::Seat;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

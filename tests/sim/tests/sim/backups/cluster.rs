@@ -10,14 +10,14 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use kvd_backup::{Content, Health, Member, Position, Repository, Schedule};
+use kvd_backup::{Content, Health, Member, Repository, Schedule, StateId};
 use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::codec::encode_proposal;
 use kvd_core::command::{Command, Entry, Membership, Proposal, Publish};
 use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId, Term};
-use kvd_core::snapshot::file::Plan;
 use kvd_core::state::{Options, State};
 use kvd_core::view::{Access as Reading, View};
+use kvd_etcd_files::Plan;
 use ring::digest::{SHA256, digest};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -44,7 +44,7 @@ impl Clock {
 #[derive(Clone)]
 pub(super) struct Committed {
     entry: Entry,
-    pub(super) at: Position,
+    pub(super) at: StateId,
     pub(super) time: SystemTime,
 }
 
@@ -126,13 +126,13 @@ impl Line {
         let log_id = LogId { term: Term(self.term.get()), node: MemberId(1), index };
         let entry = Entry { log_id, proposal, membership };
         state.apply(&entry, false).expect("the entry is valid");
-        let at = Position::of(&state.publish());
+        let at = StateId::of(&state.publish());
         self.log.borrow_mut().push(Committed { entry, at, time: self.clock.now() });
         self.applied.send_replace(index);
     }
 
-    pub(super) fn last(&self) -> Position {
-        Position::of(&self.state.borrow().view())
+    pub(super) fn last(&self) -> StateId {
+        StateId::of(&self.state.borrow().view())
     }
 
     pub(super) fn elect(&self, member: usize) {
@@ -222,14 +222,14 @@ impl Member for Node {
 
     fn keep_log_after(&self, _: Index) {}
 
-    async fn snapshot(&self) -> anyhow::Result<(Position, Content)> {
+    async fn snapshot(&self) -> anyhow::Result<(StateId, Content)> {
         let mut plan = Plan::new(self.line.state.borrow().capture());
         while plan.step(Reading::Disk).expect("memory is readable") {}
         let mut file = plan.finish().expect("memory is readable");
         let bytes = file.next_bytes(usize::MAX, Reading::Disk).expect("memory is readable");
         let bytes = bytes.expect("a file is not empty");
         let hash = Bytes::copy_from_slice(digest(&SHA256, &bytes).as_ref());
-        Ok((Position::of(file.view()), stream::iter([Ok(bytes), Ok(hash)]).boxed_local()))
+        Ok((StateId::of(file.view()), stream::iter([Ok(bytes), Ok(hash)]).boxed_local()))
     }
 
     fn report(&self, health: Option<&Health>) {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use kvd_backup::{Moment, Position, Repository, Request};
+use kvd_backup::{Moment, Repository, Request, StateId};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
@@ -42,14 +42,14 @@ impl World {
     }
 
     /// The restored state or the refusal; an error if the state is not the acknowledged one.
-    async fn restore(&self, moment: Moment, history: Option<&str>) -> Result<Result<Position>> {
+    async fn restore(&self, moment: Moment, history: Option<&str>) -> Result<Result<StateId>> {
         let request =
             Request { moment, history, scratch: self.scratch.path(), skip_hash_check: false };
         let mut recovered = match self.repository().recover(request).await {
             Ok(recovered) => recovered,
             Err(refusal) => return Ok(Err(refusal.context(format!("restoring {moment:?}")))),
         };
-        let at = Position::of(&recovered.state.view()?);
+        let at = StateId::of(&recovered.state.view()?);
         let log = self.lines[self.histories()[&recovered.history]].log.borrow();
         ensure!(log.iter().any(|it| it.at == at), "{moment:?} gave {at:?}, which never existed");
         let revision_at = |time: SystemTime| {

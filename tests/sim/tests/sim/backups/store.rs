@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use kvd_backup::{Chunks, Object, Store, Wanted};
+use kvd_backup::{Chunks, Object, Store, Timeout, Wanted};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
@@ -134,7 +134,7 @@ impl Store for Access {
         .await
     }
 
-    async fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
+    async fn put(&self, path: &str, content: Bytes, _: Timeout) -> io::Result<()> {
         let path = path.to_owned();
         self.request(|bucket, line| {
             bucket.store(line, path, content);
@@ -166,7 +166,14 @@ impl Store for Access {
         .await
     }
 
-    async fn append(&self, _: &str, id: &str, number: usize, chunk: Bytes) -> io::Result<String> {
+    async fn append(
+        &self,
+        _: &str,
+        id: &str,
+        number: usize,
+        chunk: Bytes,
+        _: Timeout,
+    ) -> io::Result<String> {
         let id = id.to_owned();
         self.request(move |bucket, _| {
             let (chunks, _) = bucket.uploads.get_mut(&id).ok_or_else(missing)?;
