@@ -1,44 +1,39 @@
-//! The signal that this member must stop, with the first reason given.
+//! The signal that this member must stop, with the first error that was raised.
+
+use std::error::Error;
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
+/// The error for which a member stops. It can come from any part of the member.
+pub type FatalError = Arc<dyn Error + Send + Sync>;
+
 /// A handle to the signal; clones share it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct FatalSignal {
-    reason: watch::Sender<Option<String>>,
+    error: watch::Sender<Option<FatalError>>,
 }
 
 impl FatalSignal {
     /// A signal that has not been given.
     #[must_use]
     pub fn new() -> Self {
-        Self { reason: watch::Sender::new(None) }
+        Self::default()
     }
 
-    /// Gives the signal; only the first reason counts.
-    pub fn raise(&self, reason: String) {
-        self.reason.send_if_modified(|known| {
-            let first = known.is_none();
-            if first {
-                *known = Some(reason);
-            }
-            first
+    /// Gives the signal; only the first error counts.
+    pub fn raise(&self, error: impl Into<Box<dyn Error + Send + Sync>>) {
+        self.error.send_if_modified(|known| {
+            let is_first = known.is_none();
+            known.get_or_insert_with(|| error.into().into());
+            is_first
         });
     }
 
-    /// Returns the reason once the signal was given.
-    pub async fn raised(&self) -> String {
-        let mut receiver = self.reason.subscribe();
-        match receiver.wait_for(Option::is_some).await {
-            Ok(reason) => reason.clone().unwrap_or_default(),
-            // The sender lives in `self`, so the channel cannot be closed.
-            Err(_closed) => std::future::pending().await,
-        }
-    }
-}
-
-impl Default for FatalSignal {
-    fn default() -> Self {
-        Self::new()
+    /// Returns the error once the signal was given.
+    pub async fn raised(&self) -> FatalError {
+        let mut receiver = self.error.subscribe();
+        let raised = receiver.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
+        raised.expect("the sender lives in `self`, so waiting can only end with an error")
     }
 }

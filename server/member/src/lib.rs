@@ -33,3 +33,4 @@ pub use kvd_net::{Client, shutdown, transport as net};
 
 pub use self::caller::{Caller, User};
 pub use self::peer::dialer::Dialer;
+pub use self::raft::{ConsensusError, UnreadableLog};

@@ -5,7 +5,7 @@
 
 use kvd_core::state::State;
 
-use super::{Applier, ApplyWorker, Committed};
+use super::{Applier, ApplyError, ApplyWorker, Committed};
 use crate::limits::APPLY_AT_ONCE_ENTRIES_MAX;
 
 impl Applier {
@@ -18,14 +18,14 @@ impl Applier {
 
     /// Applies and removes the quick entries at the front, unless the applier is busy. Returns whether nothing is left
     /// for the applier's thread.
-    pub(super) fn apply_at_once(&self, entries: &mut Committed) -> Result<bool, String> {
+    pub(super) fn apply_at_once(&self, entries: &mut Committed) -> Result<bool, ApplyError> {
         if entries.len() <= APPLY_AT_ONCE_ENTRIES_MAX
             && let Ok(_permit) = self.at_once.try_acquire()
             && let Some(worker) = self.worker.upgrade()
             && let Ok(mut worker) = worker.try_lock()
             && !worker.void
         {
-            worker.apply_while(entries, State::is_quick).map_err(|error| worker.end(&error))?;
+            worker.apply_while(entries, State::is_quick).map_err(|error| worker.end(error))?;
             return Ok(entries.is_empty() && !worker.needs_its_thread());
         }
         Ok(false)

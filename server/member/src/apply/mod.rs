@@ -23,7 +23,7 @@ use std::time::Duration;
 use kvd_core::checkpoint::{Checkpoint, Meta};
 use kvd_core::command::Entry;
 use kvd_core::event::Event;
-use kvd_core::ids::Index;
+use kvd_core::ids::{Index, Revision};
 use kvd_core::limits::COMPACT_STEP_KEYS;
 use kvd_core::meter::Cost;
 use kvd_core::mutants::{Mutant, active};
@@ -58,16 +58,33 @@ pub(crate) type Reply = Box<dyn FnOnce(Applied) + Send>;
 /// Committed entries, in order; with a reply if they were proposed here.
 type Committed = VecDeque<(Entry, Option<Reply>)>;
 
+/// Why the applier did not do what was requested.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum ApplyError {
+    /// The state can no longer be trusted. The member was told to stop.
+    #[error(transparent)]
+    Fatal(Arc<Fatal>),
+    /// The applier failed earlier, or the process ends.
+    #[error("the applier has stopped")]
+    Stopped,
+    /// A snapshot replaced the state that the request was meant for.
+    #[error("the state was replaced")]
+    Replaced,
+    /// The request waits for a compaction that this member has not applied.
+    #[error("revision {0} is not compacted")]
+    NotCompacted(Revision),
+}
+
 /// Requests to the applier.
 pub(crate) enum Work {
     /// Apply committed entries, in order.
-    Entries(Committed, oneshot::Sender<Result<(), String>>),
+    Entries(Committed, oneshot::Sender<Result<(), ApplyError>>),
     /// Hand a checkpoint at the applied index to the checkpointer, unless one is on its way.
     Checkpoint(oneshot::Sender<Option<Meta>>),
     /// A checkpoint of the state with this generation became durable.
     Durable(u64, Meta),
     /// Repack sparse blocks.
-    Merge(u64, Sparse, oneshot::Sender<Result<bool, String>>),
+    Merge(u64, Sparse, oneshot::Sender<Result<bool, ApplyError>>),
     /// Capture the state at this moment, to be sent elsewhere.
     Capture(oneshot::Sender<Capture>),
     /// Replace the state by one received as a snapshot, under this generation.
@@ -116,7 +133,7 @@ impl Applier {
         mut state: State,
         send_checkpoint: SendCheckpoint,
         rhythm: Rhythm,
-        fatal: Box<dyn Fn(String) + Send>,
+        fatal: Box<dyn Fn(Arc<Fatal>) + Send>,
         followers: Followers,
     ) -> std::io::Result<Self> {
         let Followers { leases, samples, meters, traces, budgets } = followers;
@@ -180,13 +197,13 @@ struct ApplyWorker {
     checkpoint_in_flight: bool,
     /// openraft's batch that is reported as applied only once the checkpoint in flight is durable: until then openraft
     /// sends no more. Usually no entry is left of it, and its proposers already have their answers.
-    held: Option<(Committed, oneshot::Sender<Result<(), String>>)>,
+    held: Option<(Committed, oneshot::Sender<Result<(), ApplyError>>)>,
     /// A reader still uses data that compaction would remove; compaction is tried again after the next work.
     compaction_blocked: bool,
     /// Applying or compacting failed. The state may hold half an entry, so nothing may be made from it any more, least
     /// of all a checkpoint.
     void: bool,
-    fatal: Box<dyn Fn(String) + Send>,
+    fatal: Box<dyn Fn(Arc<Fatal>) + Send>,
     leases: LeaseClock,
     meters: ApplyMeters,
     traces: Traces,
@@ -219,10 +236,10 @@ impl Worker<Work> for ApplyWorker {
             }
             Work::Durable(..) => {}
             Work::Merge(generation, _, done) if generation != self.generation => {
-                let _asker_gone = done.send(Err("the state was replaced".to_owned()));
+                let _asker_gone = done.send(Err(ApplyError::Replaced));
             }
             Work::Merge(_, sparse, done) => {
-                let merged = self.state.merge(sparse).map_err(|error| self.end(&error));
+                let merged = self.state.merge(sparse).map_err(|error| self.end(error));
                 let is_due = self.state.is_full() || self.is_checkpoint_due();
                 let _asker_gone = done.send(merged.map(|()| is_due));
             }
@@ -272,7 +289,7 @@ impl Worker<Work> for ApplyWorker {
                 goes_on
             }
             Err(error) => {
-                self.end(&error);
+                self.end(error);
                 false
             }
         }
@@ -280,10 +297,14 @@ impl Worker<Work> for ApplyWorker {
 }
 
 impl ApplyWorker {
-    fn apply_batch(&mut self, mut entries: Committed, done: oneshot::Sender<Result<(), String>>) {
+    fn apply_batch(
+        &mut self,
+        mut entries: Committed,
+        done: oneshot::Sender<Result<(), ApplyError>>,
+    ) {
         let has_room =
             |state: &State, _: &Entry| state.unsealed_bytes() < UNSEALED_BYTES_WITHIN_BATCH_MAX;
-        let result = self.apply_while(&mut entries, has_room).map_err(|error| self.end(&error));
+        let result = self.apply_while(&mut entries, has_room).map_err(|error| self.end(error));
         self.pins.set_compacting(self.state.is_compacting());
         if !self.void && self.is_checkpoint_due() {
             self.checkpoint();
@@ -322,12 +343,12 @@ impl ApplyWorker {
         Ok(applied)
     }
 
-    /// Stops the member; returns the reason.
-    fn end(&mut self, error: &Fatal) -> String {
+    /// Stops the member.
+    fn end(&mut self, error: Fatal) -> ApplyError {
         self.void = true;
-        let reason = error.to_string();
-        (self.fatal)(reason.clone());
-        reason
+        let error = Arc::new(error);
+        (self.fatal)(Arc::clone(&error));
+        ApplyError::Fatal(error)
     }
 
     /// Applies and removes entries from the front, as long as `may` allows the next one.

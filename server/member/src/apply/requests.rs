@@ -8,7 +8,7 @@ use kvd_core::view::Sparse;
 use tokio::sync::oneshot;
 
 use super::pins::Pins;
-use super::{Applier, Published, Reply, Work};
+use super::{Applier, ApplyError, Published, Reply, Work};
 use crate::apply::feed::Feed;
 use crate::apply::state_samples::Samples;
 
@@ -40,55 +40,50 @@ impl Applier {
     }
 
     /// Applies committed entries; returns when they are visible and answered. The next call must wait for that.
-    pub(crate) async fn apply(&self, entries: Vec<(Entry, Option<Reply>)>) -> Result<(), String> {
+    pub(crate) async fn apply(
+        &self,
+        entries: Vec<(Entry, Option<Reply>)>,
+    ) -> Result<(), ApplyError> {
         let mut entries = entries.into();
         if self.apply_at_once(&mut entries)? {
             return Ok(());
         }
-        let (done, applied) = oneshot::channel();
-        self.send(Work::Entries(entries, done)).await?;
-        applied.await.map_err(|_closed| stopped())?
+        self.ask(|done| Work::Entries(entries, done)).await?
     }
 
     /// Requests a checkpoint. Returns its meta once it was handed over, or `None` if another one is in flight.
-    pub(crate) async fn checkpoint(&self) -> Result<Option<Meta>, String> {
-        let (done, meta) = oneshot::channel();
-        self.send(Work::Checkpoint(done)).await?;
-        meta.await.map_err(|_closed| stopped())
+    pub(crate) async fn checkpoint(&self) -> Result<Option<Meta>, ApplyError> {
+        self.ask(Work::Checkpoint).await
     }
 
     /// Tells the applier that a checkpoint became durable.
-    pub(crate) async fn durable(&self, generation: u64, meta: Meta) -> Result<(), String> {
+    pub(crate) async fn durable(&self, generation: u64, meta: Meta) -> Result<(), ApplyError> {
         self.send(Work::Durable(generation, meta)).await
     }
 
     /// Repacks sparse blocks of the state with this generation; returns whether a checkpoint must come before the next
     /// call. Another state has other blocks, perhaps under the same names.
-    pub(crate) async fn merge(&self, generation: u64, sparse: Sparse) -> Result<bool, String> {
-        let (done, is_due) = oneshot::channel();
-        self.send(Work::Merge(generation, sparse, done)).await?;
-        is_due.await.map_err(|_closed| stopped())?
+    pub(crate) async fn merge(&self, generation: u64, sparse: Sparse) -> Result<bool, ApplyError> {
+        self.ask(|done| Work::Merge(generation, sparse, done)).await?
     }
 
     /// Captures the state at this moment, to be sent elsewhere.
-    pub(crate) async fn capture(&self) -> Result<Capture, String> {
-        let (done, capture) = oneshot::channel();
-        self.send(Work::Capture(done)).await?;
-        capture.await.map_err(|_closed| stopped())
+    pub(crate) async fn capture(&self) -> Result<Capture, ApplyError> {
+        self.ask(Work::Capture).await
     }
 
     /// Replaces the state by a received one, whose checkpoints carry this generation.
-    pub(crate) async fn install(&self, generation: u64, state: State) -> Result<(), String> {
-        let (done, installed) = oneshot::channel();
-        self.send(Work::Install(generation, Box::new(state), done)).await?;
-        installed.await.map_err(|_closed| stopped())
+    pub(crate) async fn install(&self, generation: u64, state: State) -> Result<(), ApplyError> {
+        self.ask(|done| Work::Install(generation, Box::new(state), done)).await
     }
 
-    pub(super) async fn send(&self, work: Work) -> Result<(), String> {
-        self.queue.send(work).await.map_err(|_closed| stopped())
+    async fn ask<T>(&self, work: impl FnOnce(oneshot::Sender<T>) -> Work) -> Result<T, ApplyError> {
+        let (done, answer) = oneshot::channel();
+        self.send(work(done)).await?;
+        answer.await.map_err(|_closed| ApplyError::Stopped)
     }
-}
 
-fn stopped() -> String {
-    "the applier has stopped".to_owned()
+    async fn send(&self, work: Work) -> Result<(), ApplyError> {
+        self.queue.send(work).await.map_err(|_closed| ApplyError::Stopped)
+    }
 }

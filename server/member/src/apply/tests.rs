@@ -21,7 +21,7 @@ struct Scene {
     applier: Applier,
     store: Arc<MemStore>,
     checkpoints: std::sync::mpsc::Receiver<(u64, Checkpoint)>,
-    reasons: std::sync::mpsc::Receiver<String>,
+    reasons: std::sync::mpsc::Receiver<Arc<Fatal>>,
 }
 
 fn empty_state() -> State {
@@ -33,7 +33,7 @@ fn scene(entries_max: u64) -> Scene {
     let (checkpoint, checkpoints) = std::sync::mpsc::channel();
     let (reason, reasons) = std::sync::mpsc::channel();
     let send = Box::new(move |generation, cut| checkpoint.send((generation, cut)).unwrap());
-    let fatal = Box::new(move |text| reason.send(text).unwrap());
+    let fatal = Box::new(move |error| reason.send(error).unwrap());
     let leases = LeaseClock::new(Duration::from_secs(1));
     let store = Arc::new(MemStore::new());
     let state = State::open(Arc::clone(&store) as _, Options::DEFAULT).unwrap();
@@ -62,7 +62,7 @@ async fn nothing_comes_of_a_state_that_failed() {
     let scene = scene(1);
     let refused = scene.applier.apply(vec![entry(1, None), entry(2, Some(&[0xff]))]).await;
     assert!(refused.is_err());
-    assert!(!scene.reasons.recv().unwrap().is_empty());
+    assert!(matches!(*scene.reasons.recv().unwrap(), Fatal::Entry { .. }));
     assert!(scene.applier.checkpoint().await.is_err(), "not even when asked for");
     assert!(scene.applier.capture().await.is_err());
     assert!(scene.checkpoints.try_recv().is_err(), "and it was due");
@@ -96,10 +96,7 @@ async fn a_sample_is_taken_at_every_index_that_is_due() {
     let kept: Vec<u64> = (4..=last / 4).map(|number| 4 * number).collect();
     assert_eq!(indexes, kept, "the newest");
 
-    let (done, installed) = oneshot::channel();
-    let install = Work::Install(1, Box::new(empty_state()), done);
-    scene.applier.send(install).await.unwrap();
-    installed.await.unwrap();
+    scene.applier.install(1, empty_state()).await.unwrap();
     assert_eq!(scene.applier.samples().all(), [], "of a state that was replaced");
 }
 

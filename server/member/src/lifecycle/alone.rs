@@ -56,7 +56,8 @@ impl Starting {
         let own = self.own.member_id;
         let peer_urls = members.nodes.get(&own).or_else(|| self.config.founders.get(&own));
         let peer_urls = peer_urls.cloned().ok_or_else(|| self.was_removed())?;
-        let (vote, entry) = raft::alone(&self.log, own, peer_urls).map_err(StartError::Storage)?;
+        let (vote, entry) = raft::alone(&self.log, own, peer_urls)
+            .map_err(|error| StartError::Storage(error.to_string()))?;
         tracing::warn!(
             entry = %entry.log_id, removed = ?others(&members, own).collect::<Vec<_>>(),
             "this member goes on alone: --force-new-cluster"
@@ -93,7 +94,10 @@ impl Starting {
         after: Index,
     ) -> Result<Option<(Index, Membership)>, StartError> {
         let log = self.log.clone();
-        let read = self.readers.run(move || raft::newest_membership(&log, after)).await;
+        let read = self
+            .readers
+            .run(move || raft::newest_membership(&log, after).map_err(|error| error.to_string()))
+            .await;
         let read = read.unwrap_or_else(|| Err("the readers have stopped".to_owned()));
         read.map_err(StartError::Storage)
     }

@@ -26,7 +26,8 @@ pub(super) fn follow_log(world: &World, log: &RaftLog) -> Result<(), StartError>
     // Release a91b04f stored users under the first format.
     let checkpoint = stores.live().meta().map_err(|error| storage(&error))?;
     let applied = checkpoint.map_or(Index(0), |meta| meta.applied.index);
-    let found = raft::newest_format(log, applied).map_err(StartError::Storage)?;
+    let found = raft::newest_format(log, applied)
+        .map_err(|error| StartError::Storage(error.to_string()))?;
     stores.require(found).map_err(|error| storage(&error))?;
 
     let (room, is_newest) = (Arc::clone(&world.room), AtomicBool::new(false));

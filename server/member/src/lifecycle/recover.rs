@@ -264,9 +264,10 @@ impl Starting {
         let request = self.peers.request(id, FetchStateRequest { index_min: index_min.0 });
         let stream = client.fetch_state(request).await.map_err(|status| status.to_string())?;
         let chunks = futures_util::StreamExt::map(stream.into_inner(), |chunk| {
-            chunk.map(|chunk| chunk.data).map_err(|status| status.to_string())
+            chunk.map(|chunk| chunk.data)
         });
-        let received = installer.receive(Box::pin(chunks), None).await?;
+        let received =
+            installer.receive(Box::pin(chunks), None).await.map_err(|error| error.to_string())?;
         let switched = self.readers.run(move || received.into_live_state()).await;
         switched.ok_or("the readers have stopped")?.map_err(|error| error.to_string())
     }

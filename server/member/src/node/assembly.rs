@@ -27,7 +27,7 @@ use crate::peer_side::PeerSide;
 use crate::quorum::forward::{Forwarder, ToLeader};
 use crate::quorum::propose::Proposer;
 use crate::quorum::reads::ReadRounds;
-use crate::raft::{Checkpoints, LogStore, Raft};
+use crate::raft::{ConsensusError, Checkpoints, LogStore, Raft};
 use crate::raft::{Installer, Parts as RaftParts, RaftConfig, SnapshotSender};
 use crate::shutdown::Shutdown;
 use crate::tasks::reclaim::Asked;
@@ -48,7 +48,7 @@ pub enum AssemblyError {
     Store(#[from] StoreError),
     /// Consensus cannot be recovered.
     #[error("consensus cannot start: {0}")]
-    Raft(String),
+    Raft(ConsensusError),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),

@@ -377,7 +377,8 @@ impl PeerSide {
         if self.parts.fence.is_raised() {
             return Err(Status::failed_precondition(DIVERGED));
         }
-        let capture = applier.capture().await.map_err(Status::unavailable)?;
+        let capture =
+            applier.capture().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let at = capture.meta().applied.index;
         if at.0 < request.index_min {
             let wanted = request.index_min;

@@ -6,7 +6,7 @@ use kvd_core::checkpoint::Meta;
 use kvd_core::ids::{Index, LogId, Revision};
 use tokio::sync::watch;
 
-use crate::apply::Applier;
+use crate::apply::{Applier, ApplyError};
 
 /// A shared record of durable checkpoints; clones share it.
 #[derive(Clone)]
@@ -97,7 +97,11 @@ impl Checkpoints {
     }
 
     /// Requests checkpoints until one at this index or later is durable.
-    pub(crate) async fn durable_at(&self, applier: &Applier, index: Index) -> Result<Meta, String> {
+    pub(crate) async fn durable_at(
+        &self,
+        applier: &Applier,
+        index: Index,
+    ) -> Result<Meta, ApplyError> {
         let mut durable = self.inner.durable.subscribe();
         loop {
             // Marked as seen before the check, so that any later checkpoint ends the wait below.
@@ -106,15 +110,15 @@ impl Checkpoints {
                 return Ok(meta);
             }
             applier.checkpoint().await?;
-            durable.changed().await.map_err(|_closed| "the member is stopping".to_owned())?;
+            durable.changed().await.map_err(|_closed| ApplyError::Stopped)?;
         }
     }
 
     /// Makes a checkpoint of this moment, even if no entry was applied since the last one, and returns once it is
     /// durable.
-    pub(crate) async fn of_now(&self, applier: &Applier) -> Result<(), String> {
+    pub(crate) async fn of_now(&self, applier: &Applier) -> Result<(), ApplyError> {
         let mut durable = self.inner.durable.subscribe();
-        let stopping = |_closed| "the member is stopping".to_owned();
+        let stopping = |_closed| ApplyError::Stopped;
         let generation = self.lock().generation;
         let cut = loop {
             durable.borrow_and_update();
@@ -126,7 +130,7 @@ impl Checkpoints {
         loop {
             durable.borrow_and_update();
             if self.lock().generation != generation {
-                return Err("the state was replaced".to_owned());
+                return Err(ApplyError::Replaced);
             }
             if self.last().is_some_and(|last| last.sequence >= cut.sequence) {
                 return Ok(());
@@ -140,10 +144,10 @@ impl Checkpoints {
         &self,
         applier: &Applier,
         revision: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApplyError> {
         let meta = self.durable_at(applier, applier.published().applied()).await?;
         if meta.compacted < Some(revision) {
-            return Err(format!("revision {revision} is not compacted"));
+            return Err(ApplyError::NotCompacted(revision));
         }
         if !applier.pins().is_compacting() {
             return Ok(());

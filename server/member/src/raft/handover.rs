@@ -8,7 +8,16 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
-use super::{LOOK, Raft};
+use super::{ConsensusError, LOOK, Raft};
+
+/// Why leadership was not handed over.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandoverError {
+    #[error("no other member took over in time")]
+    Timeout,
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
+}
 
 impl Raft {
     /// Voters other than this member that answered within an election timeout, those with most of the log first. Only
@@ -51,20 +60,23 @@ impl Raft {
 
     /// Hands leadership to that member and waits until another member leads, for at most an election timeout. Returns
     /// the new leader, or why there is none.
-    pub(crate) async fn hand_over(&self, target: MemberId) -> Result<MemberId, String> {
+    pub(crate) async fn hand_over(&self, target: MemberId) -> Result<MemberId, HandoverError> {
         let limit = Duration::from_millis(self.config.election_ms);
         let in_time = timeout(limit, self.offer_leadership(target)).await;
-        in_time.map_err(|_elapsed| "no other member took over in time".to_owned())?
+        Ok(in_time.map_err(|_elapsed| HandoverError::Timeout)??)
     }
 
     /// The same without a time limit. The offer is repeated, because openraft makes it once, and gives it up if the
     /// target's disk needs a quarter of an election timeout.
-    pub(crate) async fn offer_leadership(&self, target: MemberId) -> Result<MemberId, String> {
+    pub(crate) async fn offer_leadership(
+        &self,
+        target: MemberId,
+    ) -> Result<MemberId, ConsensusError> {
         let pause = Duration::from_millis(self.config.election_ms) / 4;
         loop {
             if self.transfer_targets().contains(&target) {
                 let offered = self.inner.trigger().transfer_leader(target.0).await;
-                offered.map_err(|fatal| fatal.to_string())?;
+                offered.map_err(ConsensusError::new)?;
             }
             if let Ok(leader) = timeout(pause, self.another_leader()).await {
                 return Ok(leader);

@@ -24,6 +24,7 @@ mod types;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -46,13 +47,14 @@ use self::last_leader::LastLeader;
 pub(crate) use self::last_leader::Leadership;
 pub(crate) use self::log_store::LogStore;
 use self::network::{NetworkFactory, Purging};
+pub use self::offline::UnreadableLog;
 pub(crate) use self::offline::{
     alone, ballot, format, is_followed, missed_vote, newest_format, newest_membership, took_part,
 };
 pub(crate) use self::server::Incoming;
 pub(crate) use self::settings::RaftConfig;
 use self::settings::openraft_config;
-pub(crate) use self::snapshot::{Installer, Sender as SnapshotSender};
+pub(crate) use self::snapshot::{Installer, Sender as SnapshotSender, SnapshotError};
 use self::state_machine::StateMachine;
 use self::types::{PeerNode, Proposed, TypeConfig};
 use crate::apply::Applier;
@@ -75,6 +77,17 @@ pub(crate) enum WriteError {
     Unknown,
     /// This member is stopping. The write may have happened: openraft also reports this for appended entries.
     Stopped,
+}
+
+/// Why consensus does not start, or has stopped. It hides openraft's error, whose kinds make no difference to callers.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct ConsensusError(Box<dyn Error + Send + Sync>);
+
+impl ConsensusError {
+    fn new(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self(cause.into())
+    }
 }
 
 /// All that consensus needs to run.
@@ -113,8 +126,8 @@ pub(crate) struct Raft {
 
 impl Raft {
     /// Recovers from log and checkpoint. Nothing runs before [`Raft::run`].
-    pub(crate) async fn build(parts: Parts) -> Result<Self, String> {
-        let config = openraft_config(&parts.config)?;
+    pub(crate) async fn build(parts: Parts) -> Result<Self, ConsensusError> {
+        let config = openraft_config(&parts.config).map_err(ConsensusError::new)?;
         let purging = Purging::new(parts.log.clone());
         let network = NetworkFactory {
             peers: parts.peers,
@@ -134,7 +147,7 @@ impl Raft {
         let id = parts.config.member_id.0;
         let inner = Openraft::build(id, Arc::new(config), network, log_store, state_machine)
             .await
-            .map_err(|fatal| fatal.to_string())?;
+            .map_err(ConsensusError::new)?;
         let heard = LastLeader::new();
         let (applier, config, stopping) = (parts.applier, parts.config, Shutdown::new());
         let electable_from = parts.electable_from;
@@ -167,7 +180,7 @@ impl Raft {
     pub(crate) async fn initialize(
         &self,
         members: &BTreeMap<MemberId, Vec<String>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConsensusError> {
         let nodes: BTreeMap<u64, PeerNode> = members
             .iter()
             .map(|(id, peer_urls)| (id.0, PeerNode { peer_urls: peer_urls.clone() }))
@@ -176,7 +189,7 @@ impl Raft {
             Ok(()) => Ok(()),
             // Another founder's entries arrived first, so the cluster exists already.
             Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(ConsensusError::new(error)),
         }
     }
 
@@ -303,26 +316,26 @@ impl Raft {
     }
 
     /// Tells openraft about the durable checkpoint, so that the log below it may be purged.
-    pub(crate) async fn report_checkpoint(&self) -> Result<(), String> {
-        self.inner.trigger().snapshot().await.map_err(|fatal| fatal.to_string())
+    pub(crate) async fn report_checkpoint(&self) -> Result<(), ConsensusError> {
+        self.inner.trigger().snapshot().await.map_err(ConsensusError::new)
     }
 
     /// Purges the log up to this entry, as far as openraft allows.
-    pub(crate) async fn purge(&self, upto: Index) -> Result<(), String> {
+    pub(crate) async fn purge(&self, upto: Index) -> Result<(), ConsensusError> {
         let Some(upto) = upto.0.checked_sub(1) else {
             return Ok(());
         };
         self.purging.begin(upto + 1);
-        self.inner.trigger().purge_log(upto).await.map_err(|fatal| fatal.to_string())
+        self.inner.trigger().purge_log(upto).await.map_err(ConsensusError::new)
     }
 
     /// Returns the reason once consensus cannot go on.
-    pub(crate) async fn failed(&self) -> String {
+    pub(crate) async fn failed(&self) -> ConsensusError {
         // These end with consensus, and rarely change. The full metrics would wake this task at each step.
         let mut roles = self.inner.server_metrics();
         while roles.changed().await.is_ok() {}
         let state = self.inner.metrics().borrow_watched().running_state.clone();
-        state.err().map_or_else(|| "consensus ended".to_owned(), |fatal| fatal.to_string())
+        state.err().map_or_else(|| ConsensusError::new("consensus ended"), ConsensusError::new)
     }
 }
 

@@ -27,7 +27,7 @@ use super::payload::Malformed;
 use super::server::may_be_elected;
 use super::snapshot::{self, SnapshotData};
 use super::types::{PeerNode, RaftVote, TypeConfig};
-use super::wire;
+use super::{SnapshotError, wire};
 use crate::limits::LOG_BYTES_MAX;
 use crate::peer::pool::{CallError, Lane, Peers, within};
 
@@ -194,7 +194,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let limit = option.hard_ttl();
         tokio::select! {
             sent = tokio::time::timeout(limit, sending) => {
-                let sent = sent.unwrap_or_else(|_elapsed| Err(format!("not done within {limit:?}")));
+                let sent = sent.unwrap_or(Err(SnapshotError::Timeout(limit)));
                 let vote = sent.map_err(|error| StreamingError::Unreachable(
                     Unreachable::from_string(format!("snapshot to member {}: {error}", self.target)),
                 ))?;

@@ -4,11 +4,29 @@ use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::ids::{Index, LogId, MemberId, Term};
 use kvd_proto::peer::Ballot;
-use kvd_storage::log::{LogEntry, RaftLog, StoredVote, Vote};
+use kvd_storage::log::{LogEntry, LogError, RaftLog, StoredVote, StoredVoteError, Vote};
 
+use super::payload::Malformed;
 use super::types::{self, Payload};
 use super::{payload, wire};
 use crate::limits::APPEND_BYTES_MAX;
+
+/// Why the content of a log cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum UnreadableLog {
+    /// The device failed, or a segment is damaged.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// An entry cannot be decoded.
+    #[error(transparent)]
+    Entry(#[from] Malformed),
+    /// The vote cannot be decoded.
+    #[error(transparent)]
+    Vote(#[from] StoredVoteError),
+    /// An entry before the last one is missing.
+    #[error("the log misses entry {0}")]
+    Gap(Index),
+}
 
 /// The vote in a log, in the form that other members are told.
 pub(crate) fn ballot(log: &RaftLog) -> Option<Ballot> {
@@ -42,10 +60,10 @@ pub(crate) fn missed_vote(log: &RaftLog, told: impl Iterator<Item = Ballot>) -> 
 pub(crate) fn newest_membership(
     log: &RaftLog,
     after: Index,
-) -> Result<Option<(Index, Membership)>, String> {
+) -> Result<Option<(Index, Membership)>, UnreadableLog> {
     let mut newest = None;
     visit(log, after, |entry| {
-        let payload = payload::decode(entry.payload).map_err(|error| error.to_string())?;
+        let payload = payload::decode(entry.payload)?;
         let membership = payload.membership.as_ref().map(types::membership);
         newest = membership.map(|found| (entry.log_id.index, found)).or(newest.take());
         Ok(())
@@ -61,7 +79,7 @@ pub(crate) fn format(entry: &LogEntry) -> Format {
 }
 
 /// The oldest format that has all entries of the log after an index. Blocks.
-pub(crate) fn newest_format(log: &RaftLog, after: Index) -> Result<Format, String> {
+pub(crate) fn newest_format(log: &RaftLog, after: Index) -> Result<Format, UnreadableLog> {
     let mut newest = Format::First;
     visit(log, after, |entry| {
         newest = newest.max(format(&entry));
@@ -74,16 +92,15 @@ pub(crate) fn newest_format(log: &RaftLog, after: Index) -> Result<Format, Strin
 fn visit(
     log: &RaftLog,
     after: Index,
-    mut take: impl FnMut(LogEntry) -> Result<(), String>,
-) -> Result<(), String> {
+    mut take: impl FnMut(LogEntry) -> Result<(), UnreadableLog>,
+) -> Result<(), UnreadableLog> {
     let state = log.state();
     let purged = state.purged.map_or(Index(0), |purged| purged.index);
     let (mut next, last) =
         (after.max(purged).next(), state.last.map_or(Index(0), |last| last.index));
     while next <= last {
-        let entries = log.read(next, last.next(), APPEND_BYTES_MAX);
-        let entries = entries.map_err(|error| error.to_string())?;
-        let end = entries.last().ok_or_else(|| format!("the log misses entry {next}"))?;
+        let entries = log.read(next, last.next(), APPEND_BYTES_MAX)?;
+        let end = entries.last().ok_or(UnreadableLog::Gap(next))?;
         next = end.log_id.index.next();
         entries.into_iter().try_for_each(&mut take)?;
     }
@@ -97,14 +114,14 @@ pub(crate) fn alone(
     log: &RaftLog,
     own: MemberId,
     peer_urls: Vec<String>,
-) -> Result<(Vote, LogEntry), String> {
+) -> Result<(Vote, LogEntry), UnreadableLog> {
     let state = log.state();
-    let before = state.vote.as_ref().map(types::from_stored).transpose();
-    let voted = before.map_err(|error| error.to_string())?.map_or(0, |vote| vote.leader_id.term);
+    let before = state.vote.as_ref().map(types::from_stored).transpose()?;
+    let voted = before.map_or(0, |vote| vote.leader_id.term);
     let last = state.last.unwrap_or_default();
     let term = voted.max(last.term.0) + 1;
     let membership = Membership { voters: vec![[own].into()], nodes: [(own, peer_urls)].into() };
-    let membership = types::raft_membership(&membership).map_err(|error| error.to_string())?;
+    let membership = types::raft_membership(&membership)?;
     let payload = payload::encode(&Payload { proposal: None, membership: Some(membership) });
     let log_id = LogId { term: Term(term), node: own, index: last.index.next() };
     Ok((vote(term, own), LogEntry { log_id, payload }))

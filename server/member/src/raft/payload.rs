@@ -5,7 +5,8 @@
 //! any. So the common case is never copied.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kvd_core::codec;
+use kvd_core::codec::{self, DecodeError};
+use openraft::errors::MembershipError;
 
 use super::types::{self, Payload};
 
@@ -14,19 +15,19 @@ const MEMBERSHIP: u8 = 0x80;
 
 /// Why bytes cannot be decoded.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Malformed(String);
-
-impl Malformed {
-    /// A message lacks a required part.
-    pub(crate) fn missing(what: &str) -> Self {
-        Self(format!("{what} is missing"))
-    }
-
-    /// An error with a reason from elsewhere.
-    pub(crate) fn because(reason: String) -> Self {
-        Self(reason)
-    }
+pub enum Malformed {
+    /// A message lacks this required part.
+    #[error("{0} is missing")]
+    Missing(&'static str),
+    /// The payload is shorter than the length of its membership.
+    #[error("membership entry ends early")]
+    Short,
+    /// The membership cannot be decoded.
+    #[error("membership entry: {0}")]
+    Membership(DecodeError),
+    /// A voter has no address, or a set of voters is empty.
+    #[error(transparent)]
+    Voters(#[from] MembershipError<u64>),
 }
 
 /// Encodes a payload.
@@ -49,18 +50,16 @@ pub(crate) fn decode(mut bytes: Bytes) -> Result<Payload, Malformed> {
     if bytes.first() != Some(&MEMBERSHIP) {
         return Ok(Payload { proposal: Some(bytes).filter(|b| !b.is_empty()), membership: None });
     }
-    let len: [u8; 4] = bytes
-        .get(1..5)
-        .and_then(|len| len.try_into().ok())
-        .ok_or_else(|| Malformed("membership entry ends in its head".into()))?;
+    let len: [u8; 4] =
+        bytes.get(1..5).and_then(|len| len.try_into().ok()).ok_or(Malformed::Short)?;
     let end = usize::try_from(u32::from_le_bytes(len))
         .ok()
         .and_then(|len| len.checked_add(5))
         .filter(|end| *end <= bytes.len())
-        .ok_or_else(|| Malformed("membership entry ends early".into()))?;
+        .ok_or(Malformed::Short)?;
     let proposal = bytes.split_off(end);
-    let (_names_no_entry, membership) = codec::decode_membership(bytes.slice(5..))
-        .map_err(|error| Malformed(format!("membership entry: {error}")))?;
+    let (_names_no_entry, membership) =
+        codec::decode_membership(bytes.slice(5..)).map_err(Malformed::Membership)?;
     Ok(Payload {
         proposal: Some(proposal).filter(|b| !b.is_empty()),
         membership: Some(types::raft_membership(&membership)?),

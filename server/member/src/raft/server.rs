@@ -1,6 +1,9 @@
 //! This member's answers to consensus messages of other members.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvd_core::command::Membership;
 use kvd_core::ids::{LogId, MemberId, Term};
 use kvd_core::snapshot::{Decoder, Piece};
@@ -9,7 +12,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::Snapshot;
 use tonic::{Status, Streaming};
 
-use super::payload::Malformed;
 use super::snapshot::SnapshotData;
 use super::state_machine::snapshot_meta;
 use super::types::{self, RaftLogId, RaftVote};
@@ -28,14 +30,11 @@ impl Incoming {
     pub(crate) async fn begin(
         mut stream: Streaming<wire_peer::SnapshotChunk>,
     ) -> Result<Self, Status> {
-        let invalid = |error: &dyn std::fmt::Display| Status::invalid_argument(error.to_string());
         let chunk = stream.message().await?.ok_or_else(|| Status::invalid_argument("no chunk"))?;
-        let vote = wire::from_ballot(chunk.vote).map_err(|error| invalid(&error))?;
+        let vote = wire::from_ballot(chunk.vote).map_err(malformed)?;
         let mut decoder = Decoder::default();
         decoder.push(chunk.data.clone());
-        let Some(Piece::Header { meta, .. }) =
-            decoder.next_piece().map_err(|error| invalid(&error))?
-        else {
+        let Some(Piece::Header { meta, .. }) = decoder.next_piece().map_err(malformed)? else {
             return Err(Status::invalid_argument("a snapshot without a header"));
         };
         Ok(Self { vote, members: meta.membership.1, first: chunk.data, rest: stream })
@@ -103,7 +102,7 @@ impl Raft {
         self.ensure_running()?;
         let request = wire::from_transfer(request).map_err(malformed)?;
         let response = self.inner.handle_transfer_leader(request).await;
-        let refused = match response.map_err(|fatal| Status::unavailable(fatal.to_string()))? {
+        let refused = match response.map_err(stopped)? {
             Ok(()) => String::new(),
             Err(error) => error.to_string(),
         };
@@ -122,19 +121,15 @@ impl Raft {
         incoming: Incoming,
     ) -> Result<wire_peer::InstallSnapshotReply, Status> {
         let Incoming { vote, first, rest, .. } = incoming;
-        let rest = futures_util::StreamExt::map(rest, |chunk| {
-            chunk.map(|chunk| chunk.data).map_err(|status| status.to_string())
-        });
-        let chunks = futures_util::StreamExt::chain(futures_util::stream::iter([Ok(first)]), rest);
+        let chunks = stream::iter([Ok(first)]).chain(rest.map_ok(|chunk| chunk.data));
         let own = self.applier.published().view();
-        let received =
-            self.installer.receive(Box::pin(chunks), Some(own)).await.map_err(Status::data_loss)?;
+        let received = self.installer.receive(Box::pin(chunks), Some(own)).await.map_err(lost)?;
         let snapshot = Snapshot {
-            meta: snapshot_meta(&received.meta).map_err(|e| Status::data_loss(e.to_string()))?,
+            meta: snapshot_meta(&received.meta).map_err(lost)?,
             snapshot: SnapshotData::Received(Box::new(received)),
         };
         let response = self.inner.install_full_snapshot(vote, snapshot).await;
-        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let response = response.map_err(stopped)?;
         Ok(wire_peer::InstallSnapshotReply { vote: Some(wire::to_ballot(&response.vote)) })
     }
 
@@ -160,10 +155,14 @@ pub(super) fn may_be_elected(last: Option<&RaftLogId>, electable_from: LogId) ->
     last.map(types::log_id).unwrap_or_default() >= electable_from
 }
 
-fn malformed(error: Malformed) -> Status {
+fn malformed(error: impl Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn stopped(error: impl std::fmt::Display) -> Status {
+fn stopped(error: impl Display) -> Status {
     Status::unavailable(error.to_string())
+}
+
+fn lost(error: impl Display) -> Status {
+    Status::data_loss(error.to_string())
 }

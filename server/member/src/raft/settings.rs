@@ -18,7 +18,9 @@ pub(crate) struct RaftConfig {
 /// An openraft member first waits until the lease of the last leader has expired, which takes the greater of the two
 /// timeouts, and then for a time between the two. With 0.3 and 0.7 × the flag's time, it stands for election after 1.0
 /// to 1.4 × that time; an etcd member after 1 to 2 × that time.
-pub(super) fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, String> {
+pub(super) fn openraft_config(
+    config: &RaftConfig,
+) -> Result<openraft::Config, openraft::ConfigError> {
     let election_min = (config.election_ms * 3 / 10).max(config.heartbeat_ms + 1);
     let election_max = (config.election_ms * 7 / 10).max(election_min + 1);
     let heartbeat = config.heartbeat_ms;
@@ -51,7 +53,7 @@ pub(super) fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, S
         backoff: "10ms 20ms ...500ms".to_owned(),
         ..openraft::Config::default()
     };
-    config.validate().map_err(|error| error.to_string())
+    config.validate()
 }
 
 #[cfg(test)]

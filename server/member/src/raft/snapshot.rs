@@ -11,26 +11,71 @@ mod sender;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
 use kvd_core::checkpoint::{Meta, StoreError};
+use kvd_core::codec::DecodeError;
 use kvd_core::ids::{LogId, Revision};
+use kvd_core::outcome::Fatal;
 use kvd_core::snapshot::{Capture, Decoder, Piece};
 use kvd_core::state::{Options, State};
-use kvd_core::view::{Access, View};
+use kvd_core::view::{Access, ReadError, View};
 use kvd_storage::log::RaftLog;
 use tokio::sync::oneshot;
+use tonic::Status;
 
 use self::increment::{Offer, OwnHistory};
 pub(crate) use self::sender::Sender;
 use self::sender::next_chunk;
 use super::checkpoints::Checkpoints;
+use super::payload::Malformed;
 use crate::apply::Applier;
 use crate::stores::turns::{Turn, Turns};
-use crate::stores::{FinishedStore, Stores};
+use crate::stores::{FinishedStore, NewStore, Stores};
 use crate::threads::ReaderPool;
 use crate::threads::checkpoint_lane::CheckpointLane;
+
+/// Why a state was not sent or not received. The receiver keeps its own state.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    #[error("the member is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Call(#[from] Status),
+    #[error("not done within {0:?}")]
+    Timeout(Duration),
+    #[error(transparent)]
+    Reply(#[from] Malformed),
+    #[error("the state differs from the majority's and is not sent")]
+    Fenced,
+    #[error("a received snapshot is not sent on")]
+    NotOwn,
+    /// This member's own state cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The new store cannot be written.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Piece(#[from] DecodeError),
+    #[error("the stream had no header")]
+    NoHeader,
+    #[error("a second header")]
+    SecondHeader,
+    #[error("the stream ended early")]
+    NoEnd,
+    #[error("an increment without a state to add to")]
+    NoBase,
+    #[error("an increment to revision {base}, offered was {offered:?}")]
+    OtherBase { base: Revision, offered: Option<Revision> },
+    #[error("the histories of sender and receiver differ before the increment")]
+    OtherHistory,
+    /// The received state cannot be opened, or its hash is not the sender's.
+    #[error(transparent)]
+    State(#[from] Fatal),
+}
 
 /// A snapshot in the form in which openraft passes it on.
 pub(crate) enum SnapshotData {
@@ -102,20 +147,20 @@ impl Installer {
     /// Builds a state from the pieces of a stream; `own` is this member's state, to which an increment is added.
     pub(crate) async fn receive(
         &self,
-        mut chunks: impl Stream<Item = Result<Bytes, String>> + Unpin,
+        mut chunks: impl Stream<Item = Result<Bytes, Status>> + Unpin,
         own: Option<View>,
-    ) -> Result<Received, String> {
+    ) -> Result<Received, SnapshotError> {
         let alone = self.turns.take().await;
         let (stores, offer) = (Arc::clone(&self.stores), self.offer.clone());
         let create = move || Building::new(&*stores, own, offer, alone);
-        let mut building = self.readers.run(create).await.ok_or("the member is stopping")??;
+        let mut building = self.readers.run(create).await.ok_or(SnapshotError::Stopping)??;
         while let Some(chunk) = futures_util::StreamExt::next(&mut chunks).await {
             let chunk = chunk?;
             let take = move || {
                 let taken = building.take(chunk);
                 (building, taken)
             };
-            let (back, taken) = self.readers.run(take).await.ok_or("the member is stopping")?;
+            let (back, taken) = self.readers.run(take).await.ok_or(SnapshotError::Stopping)?;
             building = back;
             if let Err(error) = taken {
                 self.wants_all.store(true, Ordering::Relaxed);
@@ -124,7 +169,7 @@ impl Installer {
         }
         let options = self.state_options;
         let finish = move || building.finish(options);
-        let received = self.readers.run(finish).await.ok_or("the member is stopping")?;
+        let received = self.readers.run(finish).await.ok_or(SnapshotError::Stopping)?;
         self.wants_all.store(received.is_err(), Ordering::Relaxed);
         received
     }
@@ -145,7 +190,7 @@ impl Installer {
         let Received { state, meta, store, _alone } = received;
         let switched = self.readers.run(move || store.make_live()).await;
         switched
-            .ok_or_else(|| io::Error::other("the member is stopping"))?
+            .ok_or_else(|| io::Error::other(SnapshotError::Stopping))?
             .map_err(io::Error::other)?;
         // From here on the old state's checkpoints are void; the new state's go to the new store, from the first one
         // on.
@@ -158,7 +203,7 @@ impl Installer {
     }
 
     /// Receives a state from this member itself: openraft's own suite installs the snapshots that it was given.
-    async fn copy(&self, mut capture: Capture) -> Result<Received, String> {
+    async fn copy(&self, mut capture: Capture) -> Result<Received, SnapshotError> {
         let mut chunks = Vec::new();
         while let Some(chunk) = next_chunk(&mut capture)? {
             chunks.push(Ok(chunk));
@@ -174,14 +219,14 @@ impl Installer {
                 let _nobody_waits = done.send(result);
             }),
         );
-        durable.await.map_err(|_closed| io::Error::other("the member is stopping"))?
+        durable.await.map_err(|_closed| io::Error::other(SnapshotError::Stopping))?
     }
 }
 
 /// A store that is being filled from a stream.
 struct Building {
     decoder: Decoder,
-    new: Option<Box<dyn crate::stores::NewStore>>,
+    new: Box<dyn NewStore>,
     own: Option<View>,
     offer: Offer,
     /// This member's history, extended by the increment.
@@ -200,11 +245,10 @@ impl Building {
         own: Option<View>,
         offer: Offer,
         alone: Turn,
-    ) -> Result<Self, String> {
-        let new = stores.create().map_err(|error| error.to_string())?;
+    ) -> Result<Self, SnapshotError> {
         Ok(Self {
             decoder: Decoder::default(),
-            new: Some(new),
+            new: stores.create()?,
             own,
             offer,
             history: None,
@@ -216,75 +260,64 @@ impl Building {
         })
     }
 
-    fn take(&mut self, chunk: Bytes) -> Result<(), String> {
+    fn take(&mut self, chunk: Bytes) -> Result<(), SnapshotError> {
         self.decoder.push(chunk);
-        while let Some(piece) = self.decoder.next_piece().map_err(|error| error.to_string())? {
+        while let Some(piece) = self.decoder.next_piece()? {
             self.put(piece)?;
         }
         Ok(())
     }
 
-    fn put(&mut self, piece: Piece) -> Result<(), String> {
-        let new = self.new.as_mut().ok_or("a piece after the end")?;
+    fn put(&mut self, piece: Piece) -> Result<(), SnapshotError> {
         match piece {
             Piece::Header { meta, base } => {
                 if self.meta.replace(*meta).is_some() {
-                    return Err("a second header".to_owned());
+                    return Err(SnapshotError::SecondHeader);
                 }
                 if let Some(base) = base {
-                    let own = self.own.take().ok_or("an increment without a state to add to")?;
+                    let own = self.own.take().ok_or(SnapshotError::NoBase)?;
                     self.history = Some(self.offer.history_upto(base)?);
-                    self.blocks += copy_blocks(&own, base, &mut **new)?;
+                    self.blocks += copy_blocks(&own, base, &mut *self.new)?;
                 }
-                Ok(())
             }
             Piece::Row { table, id, row } => {
                 self.rows += 1;
-                new.put_row(table, id, row).map_err(|error| error.to_string())
+                self.new.put_row(table, id, row)?;
             }
             Piece::Block { id, block } => {
                 self.blocks += 1;
                 if let Some(history) = &mut self.history {
                     history.add(&block)?;
                 }
-                new.put_block(id, block).map_err(|error| error.to_string())
+                self.new.put_block(id, block)?;
             }
-            Piece::End => {
-                self.ended = true;
-                Ok(())
-            }
+            Piece::End => self.ended = true,
         }
+        Ok(())
     }
 
     /// Makes the store durable, opens the state from it and verifies its hash.
-    fn finish(mut self, options: Options) -> Result<Received, String> {
+    fn finish(mut self, options: Options) -> Result<Received, SnapshotError> {
         if !self.ended {
-            return Err("the stream ended early".to_owned());
+            return Err(SnapshotError::NoEnd);
         }
-        let meta = self.meta.take().ok_or("the stream had no header")?;
+        let meta = self.meta.take().ok_or(SnapshotError::NoHeader)?;
         if let Some(history) = &self.history {
             history.ensure_is(&meta)?;
         }
         let meta = Meta { blocks: self.blocks, rows: self.rows, ..meta };
-        let new = self.new.take().ok_or("the store was finished before")?;
-        let store = new.finish(&meta).map_err(|error| error.to_string())?;
-        let state = State::open(store.store(), options).map_err(|error| error.to_string())?;
+        let store = self.new.finish(&meta)?;
+        let state = State::open(store.store(), options)?;
         Ok(Received { state, meta, store, _alone: self.alone })
     }
 }
 
 /// Copies this member's own blocks up to a revision: the part of the state that an increment leaves out.
-fn copy_blocks(
-    own: &View,
-    base: Revision,
-    new: &mut dyn crate::stores::NewStore,
-) -> Result<u64, String> {
+fn copy_blocks(own: &View, base: Revision, new: &mut dyn NewStore) -> Result<u64, SnapshotError> {
     let mut count = 0;
     let mut blocks = Capture::blocks_upto(own, base);
-    while let Some((id, block)) =
-        blocks.next_block(Access::Disk).map_err(|error| error.to_string())?
-    {
-        new.put_block(id, block).map_err(|error| error.to_string())?;
+    while let Some((id, block)) = blocks.next_block(Access::Disk)? {
+        new.put_block(id, block)?;
         count += 1;
     }
     Ok(count)

@@ -8,7 +8,7 @@ use openraft::raft::TransferLeaderRequest;
 use tokio::time::sleep;
 
 use super::types::RaftVote;
-use super::{Leadership, Raft};
+use super::{ConsensusError, Leadership, Raft};
 
 impl Raft {
     /// Notes that a member closed a stream of entries or heartbeats.
@@ -43,17 +43,17 @@ impl Raft {
     ///
     /// To openraft it looks as if that leader had handed its leadership over: the successor need not wait for the lease
     /// (Raft dissertation, 4.2.3).
-    pub(crate) async fn let_go(&self, gone: Leadership) -> Result<(), String> {
+    pub(crate) async fn let_go(&self, gone: Leadership) -> Result<(), ConsensusError> {
         self.heard.forget(gone);
         let leader_id = LeaderId { term: gone.term.0, node_id: gone.leader.0 };
         let vote = RaftVote { leader_id, committed: true };
         let request = TransferLeaderRequest::new(vote, gone.leader.0, None);
         let answer = self.inner.handle_transfer_leader(request).await;
-        answer.map(drop).map_err(|fatal| fatal.to_string())
+        answer.map(drop).map_err(ConsensusError::new)
     }
 
     /// Stands for election if a majority says that it would vote for this member.
-    pub(crate) async fn stand(&self) -> Result<(), String> {
-        self.inner.trigger().elect(true).await.map_err(|fatal| fatal.to_string())
+    pub(crate) async fn stand(&self) -> Result<(), ConsensusError> {
+        self.inner.trigger().elect(true).await.map_err(ConsensusError::new)
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvd_core::command::{Entry, Membership};
 use kvd_core::ids::{Index, LogId, MemberId, Term};
 use kvd_core::outcome::Applied;
-use kvd_storage::log::{StoredVote, Vote};
+use kvd_storage::log::{StoredVote, StoredVoteError, Vote};
 use openraft::impls::TokioRuntime;
 use openraft::impls::leader_id_adv::LeaderId;
 
@@ -41,8 +41,8 @@ pub(crate) fn to_stored(vote: &RaftVote) -> Vote {
 }
 
 /// The vote that the log stores.
-pub(crate) fn from_stored(vote: &Vote) -> Result<RaftVote, Malformed> {
-    let said = StoredVote::decode(vote).map_err(|error| Malformed::because(error.to_string()))?;
+pub(crate) fn from_stored(vote: &Vote) -> Result<RaftVote, StoredVoteError> {
+    let said = StoredVote::decode(vote)?;
     let leader_id = LeaderId { term: said.term.0, node_id: said.node.0 };
     Ok(RaftVote { leader_id, committed: said.committed })
 }
@@ -146,7 +146,7 @@ pub(crate) fn raft_membership(of: &Membership) -> Result<RaftMembership, Malform
         .map(|(id, peer_urls)| (id.0, PeerNode { peer_urls: peer_urls.clone() }))
         .collect();
     let voters = of.voters.iter().map(|voters| voters.iter().map(|id| id.0).collect()).collect();
-    RaftMembership::new(voters, nodes).map_err(|error| Malformed::because(error.to_string()))
+    Ok(RaftMembership::new(voters, nodes)?)
 }
 
 /// A membership with the log id of its entry.

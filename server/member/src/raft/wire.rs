@@ -19,7 +19,7 @@ pub(crate) fn to_ballot(vote: &RaftVote) -> peer::Ballot {
 }
 
 pub(crate) fn from_ballot(ballot: Option<peer::Ballot>) -> Result<RaftVote, Malformed> {
-    let ballot = ballot.ok_or_else(|| Malformed::missing("vote"))?;
+    let ballot = ballot.ok_or(Malformed::Missing("vote"))?;
     Ok(RaftVote {
         leader_id: LeaderId { term: ballot.term, node_id: ballot.node },
         committed: ballot.committed,
@@ -54,7 +54,7 @@ pub(crate) fn from_append(
     request: peer::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
     let entries = request.entries.into_iter().map(|entry| {
-        let log_id = from_id(entry.log_id).ok_or_else(|| Malformed::missing("log id"))?;
+        let log_id = from_id(entry.log_id).ok_or(Malformed::Missing("log id"))?;
         Ok(RaftEntry { log_id, payload: payload::decode(entry.payload)? })
     });
     Ok(AppendEntriesRequest {
@@ -82,7 +82,7 @@ pub(crate) fn from_append_reply(
     reply: peer::AppendReply,
 ) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
     use peer::append_reply::Result as Reply;
-    Ok(match reply.result.ok_or_else(|| Malformed::missing("result"))? {
+    Ok(match reply.result.ok_or(Malformed::Missing("result"))? {
         Reply::Success(_) => AppendEntriesResponse::Success,
         Reply::Partial(upto) => AppendEntriesResponse::PartialSuccess(from_id(Some(upto))),
         Reply::Conflict(_) => AppendEntriesResponse::Conflict,

@@ -31,7 +31,8 @@ impl Node {
             self.raft.until_caught_up(target).await;
             self.raft.offer_leadership(target).await
         };
-        Ok(tokio::time::timeout(self.proposer.timeout, moved).await == Ok(Ok(target)))
+        let moved = tokio::time::timeout(self.proposer.timeout, moved).await;
+        Ok(matches!(moved, Ok(Ok(leader)) if leader == target))
     }
 
     /// Reports this member as not ready, and hands leadership to the voter with the most of the log.

@@ -181,13 +181,13 @@ async fn pack(node: &Node) -> Result<(), String> {
         let Some(sparse) = sparse else { break };
         after = Some(Sparse::last(&sparse));
         // Larger steps than a checkpoint would delay writes.
-        if node.applier.merge(generation, sparse).await? {
-            node.checkpoints.of_now(&node.applier).await?;
+        if node.applier.merge(generation, sparse).await.map_err(|error| error.to_string())? {
+            node.checkpoints.of_now(&node.applier).await.map_err(|error| error.to_string())?;
         }
         tokio::time::sleep(began.elapsed()).await;
     }
     // The next step copies the last checkpoint, so there must be one.
-    node.checkpoints.of_now(&node.applier).await
+    node.checkpoints.of_now(&node.applier).await.map_err(|error| error.to_string())
 }
 
 /// Copies the store into a new one, step by step.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
 use crate::peer::pool::Peers;
-use crate::raft::Leadership;
+use crate::raft::{ConsensusError, Leadership};
 use crate::shutdown::Shutdown;
 
 /// Replaces leaders whose process ended. A silent leader is checked repeatedly: the system closes a process's sockets
@@ -28,7 +28,7 @@ pub(crate) async fn follow(node: Arc<Node>, peers: Peers, shutdown: Shutdown) {
             let name = node.name_of(silent.leader);
             tracing::warn!(leader = %silent.leader, name, "the leader's process is gone");
             if let Err(reason) = node.succeed(silent).await {
-                tracing::debug!(reason, "consensus has stopped, so no leader is replaced any more");
+                tracing::debug!(%reason, "consensus has stopped, so no leader is replaced any more");
                 return;
             }
         }
@@ -38,7 +38,7 @@ pub(crate) async fn follow(node: Arc<Node>, peers: Peers, shutdown: Shutdown) {
 impl Node {
     /// Has a new leader elected in place of one that is gone. The members take turns to stand for election, so that no
     /// two compete, until one has started an election.
-    async fn succeed(&self, gone: Leadership) -> Result<(), String> {
+    async fn succeed(&self, gone: Leadership) -> Result<(), ConsensusError> {
         let turn = Duration::from_millis(self.limits.heartbeat_ms) / 4;
         let until = Instant::now() + Duration::from_millis(self.limits.election_ms);
         let heirs = self.heirs(gone.leader);

@@ -1,7 +1,7 @@
 //! Takes checkpoints from the applier to the live store: each state has its own checkpointer.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -23,6 +23,15 @@ pub(crate) type DurableLog = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
 
 /// Whether so many bytes can be written.
 pub(crate) type Room = Arc<dyn Fn(u64) -> bool + Send + Sync>;
+
+/// A checkpoint was lost on its way. Later ones would lack its rows, so the member stops.
+#[derive(Debug, thiserror::Error)]
+enum LaneError {
+    #[error("a checkpoint could not be handed over: {0}")]
+    NotTaken(Box<TrySendError<Checkpoint>>),
+    #[error("durable checkpoints are not followed up")]
+    NotFollowedUp,
+}
 
 /// Starts checkpointers and hands checkpoints to the current one; clones share it.
 #[derive(Clone)]
@@ -107,15 +116,11 @@ impl CheckpointLane {
     /// Hands over a checkpoint. Never blocks, because the applier has one in flight at most.
     pub(crate) fn send(&self, generation: u64, checkpoint: Checkpoint) {
         let slot = self.inner.present.lock().unwrap_or_else(PoisonError::into_inner);
-        let sent = match &*slot {
-            Some(present) if present.generation == generation => {
-                present.checkpoints.try_send(checkpoint).map_err(|error| error.to_string())
-            }
-            // The state was replaced meanwhile, so its checkpoint is not needed.
-            _ => Ok(()),
-        };
-        if let Err(error) = sent {
-            self.inner.fatal.raise(format!("a checkpoint could not be handed over: {error}"));
+        // If the state was replaced meanwhile, its checkpoint is not needed.
+        if let Some(present) = slot.as_ref().filter(|present| present.generation == generation)
+            && let Err(error) = present.checkpoints.try_send(checkpoint)
+        {
+            self.inner.fatal.raise(LaneError::NotTaken(Box::new(error)));
         }
     }
 
@@ -134,7 +139,7 @@ impl CheckpointLane {
                         tracing::info!("there is room for checkpoints again");
                     }
                     if durable.try_send((generation, meta)).is_err() {
-                        fatal.raise("durable checkpoints are not followed up".to_owned());
+                        fatal.raise(LaneError::NotFollowedUp);
                     }
                 }
                 Report::NoSpace => {
@@ -148,7 +153,7 @@ impl CheckpointLane {
                 Report::Failed(error) if generations.load(Ordering::Relaxed) > generation + 1 => {
                     tracing::debug!(%error, "a checkpoint of a replaced state failed");
                 }
-                Report::Failed(error) => fatal.raise(error.to_string()),
+                Report::Failed(error) => fatal.raise(error),
             }),
         }
     }

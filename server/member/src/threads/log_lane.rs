@@ -52,7 +52,7 @@ pub(crate) fn start(
 ) -> std::io::Result<()> {
     match threads {
         Threads::Os => {
-            log::spawn(flusher, move |error| fatal.raise(error.to_string()))?;
+            log::spawn(flusher, move |error| fatal.raise(error))?;
         }
         Threads::Simulated => {
             tokio::spawn(flush_as_task(log.clone(), flusher, delay, fatal));
@@ -72,13 +72,13 @@ async fn flush_as_task(log: RaftLog, mut flusher: Flusher, delay: SyncDelay, fat
         let idle = match flusher.step() {
             Ok(Step::Worked) => false,
             Ok(Step::Idle) => true,
-            Err(error) => return fatal.raise(error.to_string()),
+            Err(error) => return fatal.raise(error),
         };
         if idle
             && tokio::time::timeout(IDLE, queued.notified()).await.is_err()
             && let Err(error) = flusher.step_after_idle()
         {
-            return fatal.raise(error.to_string());
+            return fatal.raise(error);
         }
     }
 }

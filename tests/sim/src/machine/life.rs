@@ -71,7 +71,7 @@ impl Machine {
         };
         tokio::select! {
             biased;
-            reason = fatal.raised() => Stop::Fatal(reason),
+            reason = fatal.raised() => Stop::Fatal(reason.to_string()),
             stop = served => stop,
         }
     }

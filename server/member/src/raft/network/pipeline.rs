@@ -215,7 +215,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
             }
             // Without a previous entry there is nothing that the entries could conflict with.
             Ok(AppendEntriesResponse::Conflict) if sent.previous.is_none() => {
-                Err(malformed(Malformed::missing("previous entry")))
+                Err(malformed(Malformed::Missing("previous entry")))
             }
             Ok(response) => Ok(response.into_stream_result(sent.previous, sent.last)),
             Err(error) => Err(malformed(error)),

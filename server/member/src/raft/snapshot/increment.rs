@@ -12,6 +12,8 @@ use kvd_core::ids::Revision;
 use kvd_core::snapshot::history_after;
 use kvd_core::view::View;
 
+use super::SnapshotError;
+
 /// The revision that this member last offered as the base of an increment, with its history hash there; clones share
 /// it.
 #[derive(Clone, Default)]
@@ -27,10 +29,10 @@ impl Offer {
     }
 
     /// The history up to `base`, which must be the revision offered last.
-    pub(super) fn history_upto(&self, base: Revision) -> Result<OwnHistory, String> {
+    pub(super) fn history_upto(&self, base: Revision) -> Result<OwnHistory, SnapshotError> {
         match *self.lock() {
             Some((offered, hash)) if offered == base => Ok(OwnHistory { hash }),
-            offered => Err(format!("an increment to revision {base}, offered was {offered:?}")),
+            offered => Err(SnapshotError::OtherBase { base, offered: offered.map(|(at, _)| at) }),
         }
     }
 
@@ -47,16 +49,16 @@ pub(super) struct OwnHistory {
 
 impl OwnHistory {
     /// Adds the records of the next block.
-    pub(super) fn add(&mut self, block: &Bytes) -> Result<(), String> {
-        self.hash = history_after(self.hash, block).map_err(|error| error.to_string())?;
+    pub(super) fn add(&mut self, block: &Bytes) -> Result<(), SnapshotError> {
+        self.hash = history_after(self.hash, block)?;
         Ok(())
     }
 
     /// Checks that the history hash has become the sender's.
-    pub(super) fn ensure_is(&self, sent: &Meta) -> Result<(), String> {
+    pub(super) fn ensure_is(&self, sent: &Meta) -> Result<(), SnapshotError> {
         if self.hash == sent.history_hash {
             return Ok(());
         }
-        Err("the histories of sender and receiver differ before the increment".to_owned())
+        Err(SnapshotError::OtherHistory)
     }
 }

@@ -29,7 +29,7 @@ fn state(values: &[&'static str]) -> State {
 }
 
 /// The result of adding the sender's increment to the receiver's state.
-fn added(receiver: &State, sender: &State) -> Result<Received, String> {
+fn added(receiver: &State, sender: &State) -> Result<Received, SnapshotError> {
     let (offer, own) = (Offer::default(), receiver.view());
     let mut capture = sender.capture();
     capture.send_after(offer.make(&own));
@@ -49,7 +49,7 @@ fn an_increment_fits_only_the_history_it_continues() {
     assert_eq!(received.state.view().state_hash(), sender.view().state_hash());
     // The live data is the same in the end.
     let refused = added(&state(&["forged", "two"]), &sender).map(|_received| ());
-    assert!(refused.unwrap_err().contains("histories"));
+    assert!(matches!(refused, Err(SnapshotError::OtherHistory)));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::Stream;
 use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_core::snapshot::Capture;
-use kvd_core::view::Access;
+use kvd_core::view::{Access, ReadError};
 use kvd_proto::peer as wire_peer;
 use openraft::alias::SnapshotOf;
 use tokio::sync::mpsc;
@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::super::types::{RaftVote, TypeConfig};
 use super::super::wire;
-use super::SnapshotData;
+use super::{SnapshotData, SnapshotError};
 use crate::fence::Fence;
 use crate::limits::SNAPSHOT_PIECE_BYTES;
 use crate::peer::pool::{Client, Peers};
@@ -102,15 +102,15 @@ impl Sender {
         mut client: Client,
         vote: &RaftVote,
         snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-    ) -> Result<RaftVote, String> {
+    ) -> Result<RaftVote, SnapshotError> {
         let SnapshotData::Live(mut capture) = snapshot.snapshot else {
-            return Err("a received snapshot is not sent on".to_owned());
+            return Err(SnapshotError::NotOwn);
         };
         if self.fence.is_raised() {
-            return Err("the state differs from the majority's and is not sent".to_owned());
+            return Err(SnapshotError::Fenced);
         }
         let base = peers.request(target, wire_peer::SnapshotBaseRequest {});
-        let base = client.snapshot_base(base).await.map_err(|status| status.to_string())?;
+        let base = client.snapshot_base(base).await?;
         capture.send_after(Revision(base.into_inner().revision));
         let meta = capture.meta().clone();
         let until_it_arrived = self.on_its_way(target, meta.applied.index);
@@ -119,9 +119,9 @@ impl Sender {
         let sent_bytes = Arc::clone(&until_it_arrived.transfer.sent_bytes);
         let pieces = self.pieces(*capture, Some(wire::to_ballot(vote)), sent_bytes);
         let request = peers.request(target, ReceiverStream::new(pieces));
-        let reply = client.install_snapshot(request).await.map_err(|status| status.to_string())?;
+        let reply = client.install_snapshot(request).await?;
         tracing::info!(%target, index = %meta.applied.index, "snapshot installed by the receiver");
-        wire::from_ballot(reply.into_inner().vote).map_err(|error| error.to_string())
+        Ok(wire::from_ballot(reply.into_inner().vote)?)
     }
 
     /// The state as a stream, for a peer that asks for it.
@@ -177,10 +177,10 @@ impl Sender {
 }
 
 /// Reads pieces up to about a megabyte; `None` after the last.
-pub(super) fn next_chunk(capture: &mut Capture) -> Result<Option<Bytes>, String> {
+pub(super) fn next_chunk(capture: &mut Capture) -> Result<Option<Bytes>, ReadError> {
     let mut chunk = BytesMut::new();
     while chunk.len() < SNAPSHOT_PIECE_BYTES {
-        match capture.next_piece(Access::Disk).map_err(|error| error.to_string())? {
+        match capture.next_piece(Access::Disk)? {
             Some(piece) => piece.encode_to(&mut chunk),
             None => break,
         }

@@ -1,7 +1,6 @@
 //! Checks that the installation of a snapshot waits for the steps before it.
 
 use std::path::Path;
-use std::time::Duration;
 
 use kvd_core::checkpoint::CheckpointStore;
 use kvd_core::codec::Format;
@@ -16,8 +15,8 @@ use super::*;
 use crate::apply::Rhythm;
 use crate::apply::lease_clock::LeaseClock;
 use crate::fatal::FatalSignal;
+use crate::stores::Renewal;
 use crate::stores::mem::MemStores;
-use crate::stores::{NewStore, Renewal};
 use crate::threads::Threads;
 
 fn id(term: u64, index: u64) -> LogId {
@@ -29,7 +28,7 @@ fn open(stores: &MemStores) -> State {
 }
 
 /// A leader's state at entry 100 of term 4, as it is sent.
-fn sent() -> Vec<Result<Bytes, String>> {
+fn sent() -> Vec<Result<Bytes, Status>> {
     let mut state = open(&MemStores::new());
     let membership = Membership {
         voters: vec![[MemberId(1)].into()],

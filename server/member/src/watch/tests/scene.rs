@@ -40,7 +40,7 @@ impl Scene {
     pub(super) async fn new() -> Self {
         let store = Arc::new(MemStore::new());
         let state = State::open(store.clone(), Options::DEFAULT).unwrap();
-        let fatal = Box::new(|reason: String| panic!("{reason}"));
+        let fatal = Box::new(|reason| panic!("{reason}"));
         // Only one checkpoint is under way at a time.
         let (checkpoint, mut checkpoints) = tokio::sync::mpsc::channel(1);
         let send = Box::new(move |generation, cut| drop(checkpoint.try_send((generation, cut))));
