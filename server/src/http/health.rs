@@ -12,9 +12,9 @@ use kvd_member::node::Node;
 use kvd_member::request::Consistency;
 
 use super::{Member, PLAIN};
-use crate::service::layers::not_found;
-use crate::service::limits::HEALTH_READ_DEADLINE;
-use crate::service::status;
+use crate::grpc::interceptor::not_found;
+use crate::grpc::limits::HEALTH_READ_DEADLINE;
+use crate::grpc::status;
 
 /// A single check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,9 +22,9 @@ use kvd_member::node::Node;
 use kvd_telemetry::metrics::Metrics;
 
 pub use self::access::Access;
-use crate::service::layers::not_found;
-use crate::service::limits::{GRPC_OVERHEAD_BYTES, txn_parts_max};
-use crate::service::request_message::Intake;
+use crate::grpc::interceptor::not_found;
+use crate::grpc::limits::{GRPC_OVERHEAD_BYTES, txn_parts_max};
+use crate::grpc::request_message::Intake;
 
 /// The headers that Go's HTTP server sends with plain text.
 const PLAIN: [(HeaderName, &str); 2] =

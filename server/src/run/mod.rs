@@ -34,7 +34,6 @@ use self::ports::Ports;
 use self::world::{Shared, open_world};
 use crate::backups::Backups;
 use crate::listen::{self, ConnectionLimits, Endpoint, Guard};
-use crate::service;
 use crate::service::convert::maintenance::quota_bytes;
 
 /// Maximum time for a stop. Beyond it the process ends anyway, because a device may hang.
@@ -261,7 +260,7 @@ async fn member(
         let (cluster, id) = (member.cluster_id, member.member_id);
         let starting = lifecycle::open(member, world)?;
         let side = Arc::clone(&starting.peer_side);
-        let router = service::peer_router(Arc::clone(&side));
+        let router = crate::peer::router(Arc::clone(&side));
         let router = router.merge(adopted.router(Arc::clone(&side), id));
         let members = peer_port::members(&config, encryption, side, dialer, cluster, meters);
         members.learn(known);

@@ -18,7 +18,7 @@ use kvd_proto::{authpb, etcdserverpb as pb};
 use tonic::{Request, Response, Status};
 
 use super::convert::header;
-use super::{caller, request_id, status};
+use crate::grpc::{caller, request_id, status};
 use crate::credentials::{Credentials, Password, secret};
 
 /// Serves Auth.

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::status;
+use crate::grpc::status;
 
 /// Maximum bytes of the piece in one message.
 const BLOB_BYTES: usize = 32 << 10;

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::convert::kv::consistency;
 use super::convert::{cluster as convert, header};
 use super::entrance::Entrance;
-use super::{caller, status};
+use crate::grpc::{caller, status};
 
 /// Serves Cluster.
 pub(crate) struct ClusterService {

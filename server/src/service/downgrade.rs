@@ -13,7 +13,7 @@ use kvd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use tonic::Status;
 
 use super::convert::header;
-use super::status;
+use crate::grpc::status;
 
 /// Answers a Downgrade request.
 pub(super) async fn answer(

@@ -9,11 +9,11 @@ use kvd_proto::v3electionpb as pb;
 use kvd_proto::v3electionpb::election_server::Election;
 use tonic::{Request, Response, Status};
 
-use super::caller;
+use crate::grpc::caller;
 use super::recipe::{
     Goal, QueuedKey, Recipes, first_created, plain, prefix, retain, revision, under,
 };
-use super::retained::Claim;
+use crate::grpc::retained::Claim;
 
 /// Serves Election.
 pub(crate) struct ElectionService {

@@ -17,7 +17,7 @@ use tonic::{Response, Status};
 use super::convert::{header, kv as convert};
 use super::range::Encoded;
 use super::range_stream;
-use super::{request_id, status};
+use crate::grpc::{request_id, status};
 
 /// An answer, and the share of the budget that covers its memory until it is sent.
 pub(super) type Counted<T> = Result<(Response<T>, Share), Status>;

@@ -17,8 +17,8 @@ use tonic::Status;
 
 use super::convert::kv::is_read_only;
 use super::kv::KvService;
-use super::one_message::OneMessage;
-use super::{request_id, status};
+use crate::grpc::one_message::OneMessage;
+use crate::grpc::{request_id, status};
 
 /// The service's name.
 pub(super) const NAME: &str = "etcdserverpb.KV";

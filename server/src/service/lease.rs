@@ -16,10 +16,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::caller::StreamCaller;
+use crate::grpc::caller::StreamCaller;
 use super::convert::header;
-use super::{caller, leader_loss, request_id, status};
-use crate::service::limits::LEASE_RENEWALS_PER_STREAM;
+use super::{leader_loss};
+use crate::grpc::{caller, request_id, status};
+use crate::grpc::limits::LEASE_RENEWALS_PER_STREAM;
 
 /// Bytes that a lease counts against the quota.
 const GRANT_COST_BYTES: u64 = 64;

@@ -5,9 +5,9 @@ use kvd_proto::v3lockpb as pb;
 use kvd_proto::v3lockpb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
-use super::caller;
+use crate::grpc::caller;
 use super::recipe::{Goal, Recipes, plain, retain};
-use super::retained::Claim;
+use crate::grpc::retained::Claim;
 
 /// Serves Lock.
 pub(crate) struct LockService {

@@ -19,7 +19,8 @@ use tonic::{Request, Response, Status};
 use super::backup;
 use super::convert::header;
 use super::convert::maintenance::{self as convert, AlarmAsked};
-use super::{caller, downgrade, status};
+use super::{downgrade};
+use crate::grpc::{caller, status};
 
 /// Serves Maintenance.
 pub(crate) struct MaintenanceService {

@@ -12,7 +12,7 @@ use kvd_proto::members::members_server::Members;
 use tonic::{Request, Response, Status};
 
 use super::cluster::ClusterService;
-use super::{caller, status};
+use crate::grpc::{caller, status};
 use crate::times::Times;
 
 /// Serves Members.

@@ -2,50 +2,31 @@
 //! and converts the answer.
 
 pub(crate) mod convert;
-pub(crate) mod layers;
-pub(crate) mod messages;
-mod methods;
 
 mod auth;
 mod backup;
-mod caller;
 mod cluster;
-mod deadline;
 mod downgrade;
 mod election;
 pub(crate) mod entrance;
-mod frames;
-mod generated;
 mod health;
 mod kv;
 mod kv_server;
 mod leader_loss;
 mod lease;
-pub(crate) mod limits;
 mod lock;
 mod maintenance;
 mod members;
-mod observe;
-mod one_message;
-pub(crate) mod peer;
 mod range;
 mod range_stream;
 mod recipe;
-mod request_id;
-pub mod request_message;
-mod retained;
 mod sessions;
-pub(crate) mod status;
-mod txn_parts;
 mod watch;
-pub(crate) mod watch_server;
 
 use std::sync::Arc;
 
 use axum::Router;
-use kvd_member::limits::PEER_MESSAGE_BYTES_MAX;
 use kvd_member::node::Node;
-use kvd_member::peer_side::PeerSide;
 use kvd_member::shutdown::Shutdown;
 use kvd_proto::etcdserverpb::auth_server::AuthServer;
 use kvd_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -53,7 +34,6 @@ use kvd_proto::etcdserverpb::lease_server::LeaseServer;
 use kvd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use kvd_proto::health::health_server::HealthServer;
 use kvd_proto::members::members_server::MembersServer;
-use kvd_proto::peer::peer_server::PeerServer;
 use kvd_proto::session::sessions_server::SessionsServer;
 use kvd_proto::v3electionpb::election_server::ElectionServer;
 use kvd_proto::v3lockpb::lock_server::LockServer;
@@ -65,20 +45,19 @@ use self::cluster::ClusterService;
 use self::election::ElectionService;
 use self::health::HealthService;
 use self::kv::KvService;
-use self::layers::Calls;
+use crate::grpc::interceptor::Calls;
 use self::lease::LeaseService;
 use self::lock::LockService;
 use self::maintenance::MaintenanceService;
 use self::members::MembersService;
-use self::peer::PeerService;
 use self::recipe::Recipes;
-use self::retained::Retained;
+use crate::grpc::retained::Retained;
 use self::sessions::SessionsService;
 use self::watch::WatchService;
-use self::watch_server::WatchServer;
+use crate::grpc::many_messages::WatchServer;
 use crate::credentials::Credentials;
 use crate::listen::Services;
-use crate::service::limits::GRPC_OVERHEAD_BYTES;
+use crate::grpc::limits::GRPC_OVERHEAD_BYTES;
 use crate::times::Times;
 
 /// Changes the seed for locks and elections, so that they draw other lease ids than the Lease service.
@@ -143,12 +122,4 @@ fn until_end_of_service(node: &Arc<Node>, shutdown: Shutdown) -> Shutdown {
         ended.begin();
     });
     end
-}
-
-/// The service of the peer port.
-pub fn peer_router(peer_side: Arc<PeerSide>) -> Router {
-    let service = PeerServer::new(PeerService::new(Arc::clone(&peer_side)))
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-    Routes::new(service).into_axum_router().merge(frames::router(peer_side))
 }

@@ -9,8 +9,8 @@ use kvd_member::node::Node;
 use kvd_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use super::one_message::{self, OneMessage};
-use super::status;
+use crate::grpc::one_message::{self, OneMessage};
+use crate::grpc::status;
 
 /// An answer with encoded keys.
 pub(super) struct Encoded {

@@ -28,8 +28,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::convert::{header, kv as convert};
-use super::{one_message, status};
-use crate::service::limits::{STREAM_KEYS_FIRST, STREAM_KEYS_MAX};
+use crate::grpc::{one_message, status};
+use crate::grpc::limits::{STREAM_KEYS_FIRST, STREAM_KEYS_MAX};
 
 /// Checks a request and answers it piece by piece.
 pub(super) fn open(

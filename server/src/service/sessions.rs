@@ -10,7 +10,7 @@ use kvd_proto::session as pb;
 use kvd_proto::session::sessions_server::Sessions;
 use tonic::{Request, Response, Status};
 
-use super::{caller, status};
+use crate::grpc::{caller, status};
 
 /// Serves Sessions.
 pub(crate) struct SessionsService {

@@ -19,13 +19,13 @@ use pb::watch_request::RequestUnion;
 use tokio::task::AbortHandle;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::caller::StreamCaller;
+use crate::grpc::caller::StreamCaller;
 use super::convert::watch as convert;
 use super::leader_loss::{self, leader_lost};
-use super::retained::Claim;
-use super::status;
-use super::watch_server::Outgoing;
-use crate::service::limits::GRPC_OVERHEAD_BYTES;
+use crate::grpc::retained::Claim;
+use crate::grpc::status;
+use crate::grpc::many_messages::Outgoing;
+use crate::grpc::limits::GRPC_OVERHEAD_BYTES;
 
 /// Serves Watch.
 pub(crate) struct WatchService {

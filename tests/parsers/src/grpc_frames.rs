@@ -15,7 +15,7 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use futures_util::stream;
 use http::{HeaderMap, HeaderValue};
-use kvd::service::request_message::{Incoming, Intake};
+use kvd::grpc::request_message::{Incoming, Intake};
 use kvd_member::budget::Budgets;
 use kvd_proto::etcdserverpb::request_op::Request;
 use kvd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};

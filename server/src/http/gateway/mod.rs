@@ -34,7 +34,7 @@ use self::answers::Answers;
 use self::call::Call;
 use self::requests::Requests;
 use self::routes::ROUTES;
-use crate::service::request_message::Intake;
+use crate::grpc::request_message::Intake;
 
 const JSON: [(http::HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 

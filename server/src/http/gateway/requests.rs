@@ -16,9 +16,9 @@ use tonic::Status;
 
 use super::{body_bytes_max, call, json};
 use crate::listen::limits::STREAM_WINDOW_BYTES;
-use crate::service::limits::SMALL_MESSAGE_BYTES;
-use crate::service::request_message::Intake;
-use crate::service::status;
+use crate::grpc::limits::SMALL_MESSAGE_BYTES;
+use crate::grpc::request_message::Intake;
+use crate::grpc::status;
 
 /// The messages of a body that is being read.
 pub(super) struct Requests {

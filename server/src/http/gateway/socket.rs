@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::error;
-use crate::service::status;
+use crate::grpc::status;
 
 /// Bytes of a client's message. The library reads a message whole before a budget can count it.
 pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 10;

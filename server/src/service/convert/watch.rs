@@ -14,7 +14,7 @@ use pb::watch_create_request::FilterType;
 use prost::Message as _;
 
 use super::header;
-use crate::service::watch_server::Outgoing;
+use crate::grpc::many_messages::Outgoing;
 
 /// A watch to create, or the reason why it is refused. As in etcd, a watch without a key begins at the first key.
 pub(crate) fn create(request: pb::WatchCreateRequest) -> Result<Create, &'static str> {

@@ -30,8 +30,8 @@ use tonic::{Code, Request, Status};
 pub(crate) use self::queue::{Goal, QueuedKey};
 use super::kv::KvService;
 use super::lease::LeaseService;
-use super::retained::Claim;
-use super::{caller, status};
+use crate::grpc::retained::Claim;
+use crate::grpc::{caller, status};
 
 /// Pause before a request that the cluster could not answer is retried.
 const RETRY: Duration = Duration::from_millis(50);

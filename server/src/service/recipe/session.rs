@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tonic::Status;
 
 use super::{Recipes, first_created, key, prefix};
-use crate::service::status;
+use crate::grpc::status;
 
 /// Time to live in seconds of a lease that is granted for a call.
 const TTL_SECONDS: i64 = 60;

@@ -104,7 +104,7 @@ impl Machine {
         let state = state.map_err(|e| text(&e))?;
         let starting = lifecycle::open(config, world).map_err(|e| text(&e))?;
         self.state().log = Some(starting.log());
-        let router = service::peer_router(Arc::clone(&starting.peer_side));
+        let router = kvd::peer::router(Arc::clone(&starting.peer_side));
         let limits = ConnectionLimits::of_peers();
         tokio::spawn(listen::serve(peers, router, shutdown.clone(), limits));
         let node = starting.start(state).await.map_err(|e| text(&e))?;

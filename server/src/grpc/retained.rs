@@ -37,7 +37,7 @@ struct Counts {
 }
 
 /// The bytes of one call. They are free again when it is dropped.
-pub(super) struct Claim {
+pub(crate) struct Claim {
     retained: Arc<Retained>,
     address: Option<IpAddr>,
     /// Bytes of the call itself, without what its requests add.
@@ -71,7 +71,7 @@ impl Retained {
 
 impl Claim {
     /// The claim of a request. `layers` stores it there for every lasting call.
-    pub(super) fn of<T>(request: &Request<T>) -> Result<Arc<Self>, Status> {
+    pub(crate) fn of<T>(request: &Request<T>) -> Result<Arc<Self>, Status> {
         let claim = request.extensions().get::<Arc<Self>>().cloned();
         claim.ok_or_else(|| Status::internal("kvd: a lasting call without a claim"))
     }
@@ -82,7 +82,7 @@ impl Claim {
     }
 
     /// Sets how many bytes the call keeps for its requests. Fewer than before are never refused.
-    pub(super) fn keep(&self, bytes: usize) -> Result<(), Status> {
+    pub(crate) fn keep(&self, bytes: usize) -> Result<(), Status> {
         match self.resize(self.base.saturating_add(bytes)) {
             true => Ok(()),
             false => Err(status::status(Unavailable::TooManyRequests.into())),

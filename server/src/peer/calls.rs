@@ -1,4 +1,4 @@
-//! The service of the peer port: checks which member calls, and passes the request on.
+//! Answers the gRPC calls of other members: checks which member calls, and passes the request on.
 
 use std::pin::Pin;
 use std::sync::Arc;

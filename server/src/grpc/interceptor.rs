@@ -20,11 +20,11 @@ use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::kv::KvService;
+use crate::service::kv::KvService;
 use super::limits::{LASTING_CALL_BYTES, txn_parts_max};
 use super::methods::{self, Right, Unknown};
 use super::observe::{Call, count_received, observe};
-use super::recipe::plain;
+use crate::service::recipe::plain;
 use super::request_message::{Incoming, Intake};
 use super::retained::{Claim, Retained};
 use super::{caller, deadline, generated, kv_server, status};

@@ -12,16 +12,16 @@ use crate::credentials::{Credentials, Proof, Unidentified};
 
 /// The caller of a stream of requests. As in etcd, each request checks the stream's token again, which also extends
 /// the life of a simple token.
-pub(super) struct StreamCaller {
+pub(crate) struct StreamCaller {
     /// The caller without a user.
-    pub(super) anonymous: Caller,
+    pub(crate) anonymous: Caller,
     credentials: Arc<Credentials>,
     proof: Proof,
 }
 
 impl StreamCaller {
     /// The caller of a stream that is being opened.
-    pub(super) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+    pub(crate) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let anonymous = of(request)?;
         let credentials = request.extensions().get::<Arc<Credentials>>().cloned();
         let credentials =
@@ -32,7 +32,7 @@ impl StreamCaller {
     }
 
     /// The caller of the next request.
-    pub(super) async fn next(&self) -> Result<Caller, Status> {
+    pub(crate) async fn next(&self) -> Result<Caller, Status> {
         let user = self.credentials.identify(&self.proof).await;
         let user = user.map_err(|reason| refused(&self.anonymous, reason))?;
         Ok(Caller { user, ..self.anonymous.clone() })
@@ -67,19 +67,19 @@ pub(super) fn read(
 }
 
 /// The caller of a request. `layers` stores it there for every call.
-pub(super) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
+pub(crate) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     caller.ok_or_else(|| Status::internal("kvd: a call without a caller"))
 }
 
 /// The same for a write, with the id that the client gave it. Other requests ignore an id, even a malformed one.
-pub(super) fn of_write<T>(request: &Request<T>) -> Result<Caller, Status> {
+pub(crate) fn of_write<T>(request: &Request<T>) -> Result<Caller, Status> {
     let request_id = request_id::of(request.metadata().as_ref())?;
     Ok(Caller { request_id, ..of(request)? })
 }
 
 /// A request to another service on behalf of the same caller.
-pub(super) fn request<T>(caller: &Caller, message: T) -> Request<T> {
+pub(crate) fn request<T>(caller: &Caller, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(caller.clone());
     request

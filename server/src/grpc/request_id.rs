@@ -15,7 +15,7 @@ const REPEATED_KEY: &str = "kvd-repeated";
 const CLIENT_DIGITS: usize = 16;
 
 /// The request's id; `None` if it has none.
-pub(super) fn of(headers: &HeaderMap) -> Result<Option<RequestId>, Status> {
+pub(crate) fn of(headers: &HeaderMap) -> Result<Option<RequestId>, Status> {
     let mut values = headers.get_all(KEY).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let id = value.to_str().ok().and_then(parse);
@@ -26,7 +26,7 @@ pub(super) fn of(headers: &HeaderMap) -> Result<Option<RequestId>, Status> {
 }
 
 /// An answer, marked if the request is a repetition.
-pub(super) fn answer<T>(message: T, repeated: bool) -> Response<T> {
+pub(crate) fn answer<T>(message: T, repeated: bool) -> Response<T> {
     let mut response = Response::new(message);
     if repeated {
         response.metadata_mut().insert(REPEATED_KEY, MetadataValue::from_static("true"));

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::messages::{PREFIX_BYTES, prefix};
 
 /// A message, followed by the status OK.
-pub(super) struct OneMessage {
+pub(crate) struct OneMessage {
     /// `None` after it was sent.
     message: Option<Bytes>,
     ended: bool,
@@ -27,18 +27,18 @@ pub(super) struct OneMessage {
 
 impl OneMessage {
     /// Encodes a message; `None` if it has 4 GiB or more.
-    pub(super) fn of(message: &impl Message) -> Option<Self> {
+    pub(crate) fn of(message: &impl Message) -> Option<Self> {
         Some(Self { message: Some(encode(message)?), ended: false })
     }
 
     /// Keeps the share until the message is sent.
-    pub(super) fn counted(self, share: Share) -> Self {
+    pub(crate) fn counted(self, share: Share) -> Self {
         Self { message: self.message.map(|message| share.attach(message)), ..self }
     }
 
     /// Puts a message together. `middle` has `room` free bytes, followed by encoded fields; `before` and `behind` are
     /// the fields around these. The message must be smaller than 4 GiB.
-    pub(super) fn around(
+    pub(crate) fn around(
         mut middle: Vec<u8>,
         room: usize,
         before: &impl Message,
@@ -61,7 +61,7 @@ impl OneMessage {
 }
 
 /// A message with its prefix; `None` if it has 4 GiB or more.
-pub(super) fn encode(message: &impl Message) -> Option<Bytes> {
+pub(crate) fn encode(message: &impl Message) -> Option<Bytes> {
     let length = message.encoded_len();
     let prefix = prefix(u32::try_from(length).ok()?.into());
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
@@ -71,7 +71,7 @@ pub(super) fn encode(message: &impl Message) -> Option<Bytes> {
 }
 
 /// A message whose middle is `bytes` long and arrives in pieces. After an error, the stream ends without a status.
-pub(super) fn in_pieces(
+pub(crate) fn in_pieces(
     pieces: mpsc::Receiver<Result<Bytes, RequestError>>,
     bytes: u64,
     before: &impl Message,

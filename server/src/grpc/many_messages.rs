@@ -26,7 +26,7 @@ use tonic::{Response, Status, Streaming};
 use tower::Service;
 
 use super::messages::prefix;
-use super::watch::{WatchResponses, WatchService};
+use crate::service::watch::{WatchResponses, WatchService};
 
 /// Responses that are ready are sent together up to this size, unless one is larger.
 const BYTES_TOGETHER: usize = 32 << 10;
