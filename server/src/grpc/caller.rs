@@ -21,14 +21,22 @@ pub(crate) struct StreamCaller {
 
 impl StreamCaller {
     /// The caller of a stream that is being opened.
+    pub(crate) fn new(
+        credentials: Arc<Credentials>,
+        anonymous: Caller,
+        headers: &HeaderMap,
+    ) -> Result<Self, Status> {
+        let proof = credentials.proof(headers, anonymous.client.as_deref());
+        let proof = proof.map_err(|reason| refused(&anonymous, reason))?;
+        Ok(Self { anonymous, credentials, proof })
+    }
+
+    /// The same for a stream of a generated service.
     pub(crate) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
-        let anonymous = of(request)?;
         let credentials = request.extensions().get::<Arc<Credentials>>().cloned();
         let credentials =
             credentials.ok_or_else(|| Status::internal("kvd: a stream without credentials"))?;
-        let proof = credentials.proof(request.metadata().as_ref(), anonymous.client.as_deref());
-        let proof = proof.map_err(|reason| refused(&anonymous, reason))?;
-        Ok(Self { anonymous, credentials, proof })
+        Self::new(credentials, of(request)?, request.metadata().as_ref())
     }
 
     /// The caller of the next request.
@@ -66,7 +74,12 @@ pub(super) fn read(
     Caller { user: User::Anonymous, call, client, request_id: None, trace, deadline }
 }
 
-/// The caller of a request. `layers` stores it there for every call.
+/// Whether the caller wants its call to fail, or its stream to end, if this member has no leader.
+pub(crate) fn wants_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
+}
+
+/// The caller of a request to a generated service.
 pub(crate) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     caller.ok_or_else(|| Status::internal("kvd: a call without a caller"))
@@ -83,4 +96,19 @@ pub(crate) fn request<T>(caller: &Caller, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(caller.clone());
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_true_is_a_wish() {
+        let mut metadata = HeaderMap::new();
+        assert!(!wants_leader(&metadata));
+        metadata.insert("hasleader", "false".parse().unwrap());
+        assert!(!wants_leader(&metadata));
+        metadata.insert("hasleader", "true".parse().unwrap());
+        assert!(wants_leader(&metadata));
+    }
 }

@@ -1,32 +1,22 @@
-//! Sends watch responses: a head, and events that were encoded once for all watchers.
-//!
-//! The generated service would encode every event for every watcher, and keep a buffer of the size of the largest one
-//! for each stream. So this method is written by hand, with the same path and messages.
+//! The body of a stream of responses. Each is a head, followed by events that were encoded once for all watchers.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::future::{Future, ready};
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures_util::stream::{self, Empty};
-use futures_util::{FutureExt as _, Stream as _};
-use http::{HeaderMap, Request};
+use futures_util::{Stream, StreamExt as _};
+use http::HeaderMap;
 use http_body::Frame;
 use kvd_member::budget::holding;
 use kvd_member::watch::Batch;
-use kvd_proto::{Codec, etcdserverpb as pb};
-use prost::Message as _;
-use tonic::body::Body;
-use tonic::server::{Grpc, NamedService, StreamingService};
-use tonic::{Response, Status, Streaming};
-use tower::Service;
+use prost::Message;
+use tonic::Status;
 
-use super::messages::prefix;
-use crate::service::watch::{WatchResponses, WatchService};
+use super::messages::{prefix, trailers};
 
 /// Responses that are ready are sent together up to this size, unless one is larger.
 const BYTES_TOGETHER: usize = 32 << 10;
@@ -36,98 +26,31 @@ const SHARED_BYTES_MIN: usize = 8 << 10;
 
 /// One message to the client.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
+pub(crate) struct Outgoing<M> {
     /// The response without its events.
-    pub(crate) head: pb::WatchResponse,
+    pub(crate) head: M,
     /// The batch of events, and which of them the message contains.
     pub(crate) events: Option<(Arc<Batch>, Range<usize>)>,
 }
 
-/// The service `etcdserverpb.Watch`.
-#[derive(Clone)]
-pub(crate) struct WatchServer {
-    service: Arc<WatchService>,
-    received_bytes_max: usize,
-}
-
-impl WatchServer {
-    pub(crate) fn new(service: WatchService, received_bytes_max: usize) -> Self {
-        Self { service: Arc::new(service), received_bytes_max }
-    }
-}
-
-impl NamedService for WatchServer {
-    const NAME: &'static str = "etcdserverpb.Watch";
-}
-
-type Answer<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-impl Service<Request<Body>> for WatchServer {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Answer<Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    /// The service has only one method, and `layers` has already refused unknown ones.
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let method = Method(Arc::clone(&self.service));
-        let mut grpc = Grpc::new(Codec::<(), pb::WatchRequest>::default())
-            .apply_max_message_size_config(Some(self.received_bytes_max), None);
-        let answer = async move {
-            let mut response = grpc.streaming(method, request).await;
-            let opened = response.extensions_mut().remove::<Opened>();
-            let responses = opened
-                .and_then(|Opened(one)| one.lock().unwrap_or_else(PoisonError::into_inner).take());
-            match responses {
-                Some(responses) => response.map(|_empty| Body::new(WatchBody::new(responses))),
-                None => response,
-            }
-        };
-        answer.map(Ok).boxed()
-    }
-}
-
-/// The responses of a stream that was opened. They are in the extensions of tonic's answer, because tonic would copy them.
-#[derive(Clone)]
-struct Opened(Arc<Mutex<Option<WatchResponses>>>);
-
-struct Method(Arc<WatchService>);
-
-impl StreamingService<pb::WatchRequest> for Method {
-    type Response = ();
-    type ResponseStream = Empty<Result<(), Status>>;
-    type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Self::Future {
-        ready(self.0.open(request).map(|responses| {
-            let mut response = Response::new(stream::empty());
-            response.extensions_mut().insert(Opened(Arc::new(Mutex::new(Some(responses)))));
-            response
-        }))
-    }
-}
-
-/// The body of the answer.
-struct WatchBody {
-    responses: WatchResponses,
+/// Responses, followed by the status with which their stream ends.
+pub(crate) struct ManyMessages<S> {
+    responses: S,
     frames: Frames,
     /// The status of the call, once there are no more responses.
     end: Option<HeaderMap>,
     ended: bool,
 }
 
-impl WatchBody {
-    fn new(responses: WatchResponses) -> Self {
+impl<M: Message, S: Stream<Item = Result<Outgoing<M>, Status>> + Unpin> ManyMessages<S> {
+    pub(crate) fn new(responses: S) -> Self {
         Self { responses, frames: Frames::default(), end: None, ended: false }
     }
 
     /// Encodes the responses that are ready, until there are enough bytes to send.
     fn encode_next(&mut self, context: &mut Context<'_>) {
         while self.frames.copy_events() && !self.ended {
-            let status = match Pin::new(&mut self.responses).poll_next(context) {
+            let status = match self.responses.poll_next_unpin(context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(Ok(response))) => {
                     self.frames.put(&response);
@@ -136,16 +59,16 @@ impl WatchBody {
                 Poll::Ready(Some(Err(status))) => status,
                 Poll::Ready(None) => Status::ok(""),
             };
-            let mut trailers = HeaderMap::new();
-            // Only a status with invalid metadata fails, and ours have none.
-            let _valid = status.add_header(&mut trailers);
-            (self.end, self.ended) = (Some(trailers), true);
+            self.end = Some(trailers(&status));
+            self.ended = true;
         }
         self.frames.close();
     }
 }
 
-impl http_body::Body for WatchBody {
+impl<M: Message, S: Stream<Item = Result<Outgoing<M>, Status>> + Unpin> http_body::Body
+    for ManyMessages<S>
+{
     type Data = Bytes;
     type Error = Infallible;
 
@@ -181,7 +104,7 @@ struct Frames {
 }
 
 impl Frames {
-    fn put(&mut self, response: &Outgoing) {
+    fn put(&mut self, response: &Outgoing<impl Message>) {
         let events = response.events.as_ref();
         let events = events.map_or(&[][..], |(batch, part)| &batch.events[part.clone()]);
         let length = response.head.encoded_len() + events.iter().map(Bytes::len).sum::<usize>();
@@ -227,6 +150,8 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
+    use kvd_proto::etcdserverpb as pb;
+
     use super::*;
 
     #[test]

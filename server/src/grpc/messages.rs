@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 
+use http::HeaderMap;
 use tonic::Status;
 
 /// Number of bytes in front of a message.
@@ -12,6 +13,14 @@ pub(super) const PREFIX_BYTES: usize = 5;
 pub(super) fn prefix(length: u64) -> [u8; PREFIX_BYTES] {
     let [first, second, third, fourth] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [0, first, second, third, fourth]
+}
+
+/// The trailers that end a response with this status.
+pub(crate) fn trailers(status: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    // Only a status with invalid metadata fails, and ours have none.
+    let _valid = status.add_header(&mut trailers);
+    trailers
 }
 
 /// The error for a message above the size limit, with the text of gRPC in Go, which etcd's clients know.

@@ -1,11 +1,36 @@
-//! All methods that clients may call, with the kind of the call and the right that it needs. They are also the labels of
-//! metrics.
+//! The table of all methods that clients may call: one row says everything that happens to a call before its service.
 
 use kvd_telemetry::metrics::GrpcMethod;
 
+use self::Flag::{Audited, Lists, OnLearners, Transaction, Waits};
+
+/// A row of [`METHODS`].
+#[derive(Debug)]
+pub(crate) struct Method {
+    /// Its service, name and kind, as metrics and traces name them.
+    pub(crate) id: GrpcMethod,
+    pub(super) right: Right,
+    flags: &'static [Flag],
+}
+
+/// A property that few methods have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flag {
+    /// A learner serves it. As in etcd, these are methods that need no leader; of ranges, only serializable ones.
+    OnLearners,
+    /// It has one response, for which it waits as long as its client likes.
+    Waits,
+    /// The audit log records each call that is permitted. The member records writes by itself.
+    Audited,
+    /// It changes nothing, and its response grows with the state.
+    Lists,
+    /// Its request is a transaction, whose parts take memory when they are decoded.
+    Transaction,
+}
+
 /// Why a path names no method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unknown<'a> {
+pub(super) enum Unknown<'a> {
     /// There is no such service.
     Service(&'a str),
     /// The service has no such method: service, method.
@@ -14,7 +39,7 @@ pub(crate) enum Unknown<'a> {
 
 /// The right that a call needs while authentication is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Right {
+pub(super) enum Right {
     /// None: clients call it before they log in, or to learn whether the member is healthy.
     Nothing,
     /// Any user may call it.
@@ -25,158 +50,134 @@ pub(crate) enum Right {
     ByContent,
 }
 
-/// The right that a method needs; a method without a row here is refused.
-pub(crate) fn right(method: &GrpcMethod) -> Option<Right> {
-    Some(match (method.service, method.name) {
-        ("etcdserverpb.Auth", "AuthStatus" | "Authenticate")
-        | ("grpc.health.v1.Health", "Check" | "Watch") => Right::Nothing,
-        ("etcdserverpb.Lease", "LeaseGrant")
-        | ("etcdserverpb.Cluster", "MemberList")
-        | ("etcdserverpb.Maintenance", "Status")
-        | ("kvd.v1.Sessions", "Open")
-        | ("kvd.members.v1.Members", "Progress" | "Steps" | "RevisionAt") => Right::User,
-        ("etcdserverpb.KV", "Range" | "RangeStream" | "Put" | "DeleteRange" | "Txn")
-        | ("etcdserverpb.Watch", "Watch")
-        | (
-            "etcdserverpb.Lease",
-            "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" | "LeaseLeases",
-        )
-        | ("etcdserverpb.Maintenance", "Alarm")
-        | ("etcdserverpb.Auth", "UserGet" | "RoleGet")
-        | ("v3lockpb.Lock", "Lock" | "Unlock")
-        | ("v3electionpb.Election", "Campaign" | "Proclaim" | "Leader" | "Observe" | "Resign") => {
-            Right::ByContent
-        }
-        ("etcdserverpb.KV", "Compact")
-        | (
-            "etcdserverpb.Cluster",
-            "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote",
-        )
-        | ("kvd.members.v1.Members", "MemberAddFor")
-        | (
-            "etcdserverpb.Maintenance",
-            "Defragment" | "Hash" | "HashKV" | "Snapshot" | "MoveLeader" | "Downgrade",
-        )
-        | (
-            "etcdserverpb.Auth",
-            "AuthEnable"
-            | "AuthDisable"
-            | "UserAdd"
-            | "UserList"
-            | "UserDelete"
-            | "UserChangePassword"
-            | "UserGrantRole"
-            | "UserRevokeRole"
-            | "RoleAdd"
-            | "RoleList"
-            | "RoleDelete"
-            | "RoleGrantPermission"
-            | "RoleRevokePermission",
-        ) => Right::Root,
-        _ => return None,
-    })
-}
+impl Method {
+    pub(super) fn has(&self, flag: Flag) -> bool {
+        self.flags.contains(&flag)
+    }
 
-/// Services that report the member's health. They answer in any state of the member.
-pub(crate) const TELL_HEALTH: [&str; 2] = ["etcdserverpb.Maintenance", "grpc.health.v1.Health"];
+    /// Whether it has one request and one response.
+    pub(super) fn is_unary(&self) -> bool {
+        self.id.kind == UNARY
+    }
 
-/// Whether a learner serves a method. As in etcd, it serves methods that need no leader, and only serializable ranges.
-pub(crate) fn is_served_by_learners(method: &GrpcMethod) -> bool {
-    let names: &[&str] = match method.service {
-        "etcdserverpb.KV" => &["Range", "RangeStream"],
-        "etcdserverpb.Maintenance" => &["Status", "Snapshot"],
-        "grpc.health.v1.Health" => &["Check", "Watch"],
-        "kvd.members.v1.Members" => &["Steps", "RevisionAt"],
-        _ => &[],
-    };
-    names.contains(&method.name)
-}
+    /// Whether a call lasts as long as its client likes.
+    pub(super) fn is_lasting(&self) -> bool {
+        !self.is_unary() || self.has(Waits)
+    }
 
-/// Whether a call lasts as long as its client likes.
-pub(crate) fn is_lasting(method: &GrpcMethod) -> bool {
-    method.kind != "unary" || matches!(method.name, "Lock" | "Campaign")
-}
+    /// Whether a call is a stream of requests. Its service identifies the user anew for each of them.
+    pub(super) fn has_many_requests(&self) -> bool {
+        self.id.kind == BIDI_STREAM
+    }
 
-/// Whether a call is a stream of requests. Its service identifies the user anew for each of them.
-pub(crate) fn has_many_requests(method: &GrpcMethod) -> bool {
-    method.kind == "bidi_stream"
+    /// Whether its service reports the member's health, and so answers in any state of the member.
+    pub(super) fn reports_health(&self) -> bool {
+        matches!(self.id.service, MAINTENANCE | HEALTH)
+    }
+
+    /// Whether its errors lose their codes: see [`super::status::plain`].
+    pub(super) fn has_plain_errors(&self) -> bool {
+        matches!(self.id.service, LOCK | ELECTION)
+    }
 }
 
 /// The index in [`METHODS`] of the method with the path `/package.Service/Method`.
-pub(crate) fn find(path: &str) -> Result<usize, Unknown<'_>> {
+pub(super) fn find(path: &str) -> Result<usize, Unknown<'_>> {
     let path = path.strip_prefix('/').unwrap_or(path);
     let (service, name) = path.rsplit_once('/').unwrap_or((path, ""));
-    if !METHODS.iter().any(|method| method.service == service) {
+    if !METHODS.iter().any(|method| method.id.service == service) {
         return Err(Unknown::Service(service));
     }
     METHODS
         .iter()
-        .position(|method| method.service == service && method.name == name)
+        .position(|method| method.id.service == service && method.id.name == name)
         .ok_or(Unknown::Method(service, name))
 }
 
-const fn method(service: &'static str, name: &'static str, kind: &'static str) -> GrpcMethod {
-    GrpcMethod { service, name, kind }
+pub(crate) const KV: &str = "etcdserverpb.KV";
+pub(crate) const WATCH: &str = "etcdserverpb.Watch";
+const LEASE: &str = "etcdserverpb.Lease";
+const CLUSTER: &str = "etcdserverpb.Cluster";
+const MAINTENANCE: &str = "etcdserverpb.Maintenance";
+const AUTH: &str = "etcdserverpb.Auth";
+const LOCK: &str = "v3lockpb.Lock";
+const ELECTION: &str = "v3electionpb.Election";
+const SESSIONS: &str = "kvd.v1.Sessions";
+const MEMBERS: &str = "kvd.members.v1.Members";
+const HEALTH: &str = "grpc.health.v1.Health";
+
+const UNARY: &str = "unary";
+const SERVER_STREAM: &str = "server_stream";
+const BIDI_STREAM: &str = "bidi_stream";
+
+const fn method(
+    service: &'static str,
+    name: &'static str,
+    kind: &'static str,
+    right: Right,
+    flags: &'static [Flag],
+) -> Method {
+    Method { id: GrpcMethod { service, name, kind }, right, flags }
 }
 
 /// All methods, the frequent ones first.
-pub(crate) const METHODS: &[GrpcMethod] = &[
-    method("etcdserverpb.KV", "Range", "unary"),
-    method("etcdserverpb.KV", "RangeStream", "server_stream"),
-    method("etcdserverpb.KV", "Put", "unary"),
-    method("etcdserverpb.KV", "DeleteRange", "unary"),
-    method("etcdserverpb.KV", "Txn", "unary"),
-    method("etcdserverpb.KV", "Compact", "unary"),
-    method("etcdserverpb.Watch", "Watch", "bidi_stream"),
-    method("etcdserverpb.Lease", "LeaseGrant", "unary"),
-    method("etcdserverpb.Lease", "LeaseRevoke", "unary"),
-    method("etcdserverpb.Lease", "LeaseKeepAlive", "bidi_stream"),
-    method("etcdserverpb.Lease", "LeaseTimeToLive", "unary"),
-    method("etcdserverpb.Lease", "LeaseLeases", "unary"),
-    method("etcdserverpb.Cluster", "MemberAdd", "unary"),
-    method("etcdserverpb.Cluster", "MemberRemove", "unary"),
-    method("etcdserverpb.Cluster", "MemberUpdate", "unary"),
-    method("etcdserverpb.Cluster", "MemberList", "unary"),
-    method("etcdserverpb.Cluster", "MemberPromote", "unary"),
-    method("etcdserverpb.Maintenance", "Alarm", "unary"),
-    method("etcdserverpb.Maintenance", "Status", "unary"),
-    method("etcdserverpb.Maintenance", "Defragment", "unary"),
-    method("etcdserverpb.Maintenance", "Hash", "unary"),
-    method("etcdserverpb.Maintenance", "HashKV", "unary"),
-    method("etcdserverpb.Maintenance", "Snapshot", "server_stream"),
-    method("etcdserverpb.Maintenance", "MoveLeader", "unary"),
-    method("etcdserverpb.Maintenance", "Downgrade", "unary"),
-    method("etcdserverpb.Auth", "AuthEnable", "unary"),
-    method("etcdserverpb.Auth", "AuthDisable", "unary"),
-    method("etcdserverpb.Auth", "AuthStatus", "unary"),
-    method("etcdserverpb.Auth", "Authenticate", "unary"),
-    method("etcdserverpb.Auth", "UserAdd", "unary"),
-    method("etcdserverpb.Auth", "UserGet", "unary"),
-    method("etcdserverpb.Auth", "UserList", "unary"),
-    method("etcdserverpb.Auth", "UserDelete", "unary"),
-    method("etcdserverpb.Auth", "UserChangePassword", "unary"),
-    method("etcdserverpb.Auth", "UserGrantRole", "unary"),
-    method("etcdserverpb.Auth", "UserRevokeRole", "unary"),
-    method("etcdserverpb.Auth", "RoleAdd", "unary"),
-    method("etcdserverpb.Auth", "RoleGet", "unary"),
-    method("etcdserverpb.Auth", "RoleList", "unary"),
-    method("etcdserverpb.Auth", "RoleDelete", "unary"),
-    method("etcdserverpb.Auth", "RoleGrantPermission", "unary"),
-    method("etcdserverpb.Auth", "RoleRevokePermission", "unary"),
-    method("v3lockpb.Lock", "Lock", "unary"),
-    method("v3lockpb.Lock", "Unlock", "unary"),
-    method("v3electionpb.Election", "Campaign", "unary"),
-    method("v3electionpb.Election", "Proclaim", "unary"),
-    method("v3electionpb.Election", "Leader", "unary"),
-    method("v3electionpb.Election", "Observe", "server_stream"),
-    method("v3electionpb.Election", "Resign", "unary"),
-    method("kvd.v1.Sessions", "Open", "unary"),
-    method("kvd.members.v1.Members", "Progress", "unary"),
-    method("kvd.members.v1.Members", "MemberAddFor", "unary"),
-    method("kvd.members.v1.Members", "Steps", "unary"),
-    method("kvd.members.v1.Members", "RevisionAt", "unary"),
-    method("grpc.health.v1.Health", "Check", "unary"),
-    method("grpc.health.v1.Health", "Watch", "server_stream"),
+pub(super) const METHODS: &[Method] = &[
+    method(KV, "Range", UNARY, Right::ByContent, &[OnLearners]),
+    method(KV, "RangeStream", SERVER_STREAM, Right::ByContent, &[OnLearners]),
+    method(KV, "Put", UNARY, Right::ByContent, &[]),
+    method(KV, "DeleteRange", UNARY, Right::ByContent, &[]),
+    method(KV, "Txn", UNARY, Right::ByContent, &[Transaction]),
+    method(KV, "Compact", UNARY, Right::Root, &[]),
+    method(WATCH, "Watch", BIDI_STREAM, Right::ByContent, &[]),
+    method(LEASE, "LeaseGrant", UNARY, Right::User, &[]),
+    method(LEASE, "LeaseRevoke", UNARY, Right::ByContent, &[]),
+    method(LEASE, "LeaseKeepAlive", BIDI_STREAM, Right::ByContent, &[]),
+    method(LEASE, "LeaseTimeToLive", UNARY, Right::ByContent, &[Lists]),
+    method(LEASE, "LeaseLeases", UNARY, Right::ByContent, &[Lists]),
+    method(CLUSTER, "MemberAdd", UNARY, Right::Root, &[]),
+    method(CLUSTER, "MemberRemove", UNARY, Right::Root, &[]),
+    method(CLUSTER, "MemberUpdate", UNARY, Right::Root, &[]),
+    method(CLUSTER, "MemberList", UNARY, Right::User, &[]),
+    method(CLUSTER, "MemberPromote", UNARY, Right::Root, &[]),
+    method(MAINTENANCE, "Alarm", UNARY, Right::ByContent, &[]),
+    method(MAINTENANCE, "Status", UNARY, Right::User, &[OnLearners]),
+    method(MAINTENANCE, "Defragment", UNARY, Right::Root, &[Audited]),
+    method(MAINTENANCE, "Hash", UNARY, Right::Root, &[]),
+    method(MAINTENANCE, "HashKV", UNARY, Right::Root, &[]),
+    method(MAINTENANCE, "Snapshot", SERVER_STREAM, Right::Root, &[OnLearners, Audited]),
+    method(MAINTENANCE, "MoveLeader", UNARY, Right::Root, &[Audited]),
+    method(MAINTENANCE, "Downgrade", UNARY, Right::Root, &[]),
+    method(AUTH, "AuthEnable", UNARY, Right::Root, &[]),
+    method(AUTH, "AuthDisable", UNARY, Right::Root, &[]),
+    method(AUTH, "AuthStatus", UNARY, Right::Nothing, &[]),
+    method(AUTH, "Authenticate", UNARY, Right::Nothing, &[]),
+    method(AUTH, "UserAdd", UNARY, Right::Root, &[]),
+    method(AUTH, "UserGet", UNARY, Right::ByContent, &[Lists]),
+    method(AUTH, "UserList", UNARY, Right::Root, &[Lists]),
+    method(AUTH, "UserDelete", UNARY, Right::Root, &[]),
+    method(AUTH, "UserChangePassword", UNARY, Right::Root, &[]),
+    method(AUTH, "UserGrantRole", UNARY, Right::Root, &[]),
+    method(AUTH, "UserRevokeRole", UNARY, Right::Root, &[]),
+    method(AUTH, "RoleAdd", UNARY, Right::Root, &[]),
+    method(AUTH, "RoleGet", UNARY, Right::ByContent, &[Lists]),
+    method(AUTH, "RoleList", UNARY, Right::Root, &[Lists]),
+    method(AUTH, "RoleDelete", UNARY, Right::Root, &[]),
+    method(AUTH, "RoleGrantPermission", UNARY, Right::Root, &[]),
+    method(AUTH, "RoleRevokePermission", UNARY, Right::Root, &[]),
+    method(LOCK, "Lock", UNARY, Right::ByContent, &[Waits]),
+    method(LOCK, "Unlock", UNARY, Right::ByContent, &[]),
+    method(ELECTION, "Campaign", UNARY, Right::ByContent, &[Waits]),
+    method(ELECTION, "Proclaim", UNARY, Right::ByContent, &[]),
+    method(ELECTION, "Leader", UNARY, Right::ByContent, &[]),
+    method(ELECTION, "Observe", SERVER_STREAM, Right::ByContent, &[]),
+    method(ELECTION, "Resign", UNARY, Right::ByContent, &[]),
+    method(SESSIONS, "Open", UNARY, Right::User, &[]),
+    method(MEMBERS, "Progress", UNARY, Right::User, &[]),
+    method(MEMBERS, "MemberAddFor", UNARY, Right::Root, &[]),
+    method(MEMBERS, "Steps", UNARY, Right::User, &[OnLearners]),
+    method(MEMBERS, "RevisionAt", UNARY, Right::User, &[OnLearners]),
+    method(HEALTH, "Check", UNARY, Right::Nothing, &[OnLearners]),
+    method(HEALTH, "Watch", SERVER_STREAM, Right::Nothing, &[OnLearners]),
 ];
 
 #[cfg(test)]
@@ -185,7 +186,7 @@ mod tests {
 
     #[test]
     fn paths_are_told_apart() {
-        let method_of = |path| find(path).map(|place| &METHODS[place]);
+        let method_of = |path| find(path).map(|place| &METHODS[place].id);
         let put = method_of("/etcdserverpb.KV/Put").unwrap();
         assert_eq!((put.name, put.kind), ("Put", "unary"));
         let watch = method_of("/etcdserverpb.Watch/Watch").unwrap();
@@ -197,13 +198,5 @@ mod tests {
         assert_eq!(method_of("/a.B/C"), Err(Unknown::Service("a.B")));
         assert_eq!(method_of("/"), Err(Unknown::Service("")));
         assert_eq!(METHODS.len(), 56);
-    }
-
-    #[test]
-    fn every_method_needs_a_right() {
-        for method in METHODS {
-            assert!(right(method).is_some(), "{method:?}");
-        }
-        assert_eq!(right(&GrpcMethod { service: "a.B", name: "C", kind: "unary" }), None);
     }
 }

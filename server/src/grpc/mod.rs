@@ -1,17 +1,27 @@
 //! gRPC on the client port, below the services.
+//!
+//! ```text
+//! request -> interceptor -> Call -> a service written by hand -> one_message or many_messages -> response
+//!                                -> generated -> a service that tonic generated                -> response
+//! ```
+//!
+//! Every request message is read by [`request_message`], which alone decides whether it is too large. KV and Watch are
+//! written by hand: tonic would copy each message, allocate a dozen times per call, and encode the same keys and events
+//! again for every client.
 
+pub(crate) mod call;
 pub(crate) mod caller;
-pub(crate) mod deadline;
+mod deadline;
 pub(crate) mod generated;
 pub(crate) mod interceptor;
 pub(crate) mod limits;
 pub(crate) mod many_messages;
 pub(crate) mod messages;
 pub(crate) mod methods;
-pub(crate) mod observe;
+mod observe;
 pub(crate) mod one_message;
 pub(crate) mod request_id;
 pub mod request_message;
 pub(crate) mod retained;
 pub(crate) mod status;
-pub(crate) mod txn_parts;
+mod txn_parts;

@@ -10,19 +10,19 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::BodyExt;
 use kvd_telemetry::metrics::{GrpcMethod, MethodFigures, Metrics};
 use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
 use tonic::Code;
 
 use super::messages::Messages;
+use super::methods::Method;
 use super::retained::Claim;
 
-/// A call that has not ended yet.
-pub(super) struct Call {
+/// The metrics and the trace of a call that has not ended yet.
+pub(super) struct Observation {
     /// The method.
-    pub(super) method: &'static GrpcMethod,
+    pub(super) method: &'static Method,
     /// The metrics of the method.
     pub(super) figures: Arc<MethodFigures>,
     /// When the call arrived.
@@ -35,13 +35,33 @@ pub(super) struct Call {
     pub(super) claim: Option<Arc<Claim>>,
 }
 
-impl Call {
+impl Observation {
+    /// Counts the messages of the request and their bytes as they are read.
+    pub(super) fn received(&self, body: Body) -> Received {
+        Received {
+            body,
+            messages: Messages::default(),
+            metrics: Arc::clone(&self.metrics),
+            figures: Arc::clone(&self.figures),
+        }
+    }
+
+    /// Counts the end of the call: now, or when the body of its response has been sent.
+    pub(super) fn until_end_of(self, response: Response) -> Response {
+        if let Some(code) = code(response.headers()) {
+            self.ended(code);
+            return response;
+        }
+        response
+            .map(|body| Body::new(Sent { body, messages: Messages::default(), call: Some(self) }))
+    }
+
     fn ended(mut self, code: Code) {
         let (calls, took) = (self.metrics.calls(), self.begun.elapsed());
         self.figures.handled(code as i32).inc();
-        calls.ended(self.method, took);
-        if took > calls.slow && self.method.kind == "unary" {
-            let (service, method) = (self.method.service, self.method.name);
+        calls.ended(&self.method.id, took);
+        if took > calls.slow && self.method.is_unary() {
+            let GrpcMethod { service, name: method, .. } = self.method.id;
             tracing::warn!(service, method, took = %format!("{took:?}"), ?code, "slow request");
         }
         if let Some(span) = &mut self.span {
@@ -50,36 +70,39 @@ impl Call {
     }
 }
 
-/// Counts the end of a call: now, or when its body has been sent.
-pub(super) fn observe(response: Response, call: Call) -> Response {
-    if let Some(code) = code(response.headers()) {
-        call.ended(code);
-        return response;
-    }
-    response.map(|body| Body::new(Sent { body, messages: Messages::default(), call: Some(call) }))
-}
-
-/// Counts the messages of a call and their bytes as they are read.
-pub(super) fn count_received(
+/// A request's body that is counted while it is read.
+pub(crate) struct Received {
     body: Body,
+    messages: Messages,
     metrics: Arc<Metrics>,
     figures: Arc<MethodFigures>,
-) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Send + Unpin {
-    let mut messages = Messages::default();
-    body.map_frame(move |frame| {
-        if let Some(data) = frame.data_ref() {
-            figures.received.inc_by(messages.begun_in(data));
-            metrics.calls().received_bytes.inc_by(data.len() as u64);
+}
+
+impl HttpBody for Received {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &polled
+            && let Some(data) = frame.data_ref()
+        {
+            let begun = self.messages.begun_in(data);
+            self.figures.received.inc_by(begun);
+            self.metrics.calls().received_bytes.inc_by(data.len() as u64);
         }
-        frame
-    })
+        polled
+    }
 }
 
 /// A body whose trailers are read while they are sent. If it is dropped before that, the caller has left.
 struct Sent {
     body: Body,
     messages: Messages,
-    call: Option<Call>,
+    call: Option<Observation>,
 }
 
 impl HttpBody for Sent {

@@ -5,18 +5,22 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
+use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use kvd_core::outcome::Rejection;
 use kvd_member::budget::Share;
 use kvd_member::error::RequestError;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
 use super::messages::{PREFIX_BYTES, prefix};
+use super::{call, status};
 
 /// A message, followed by the status OK.
 pub(crate) struct OneMessage {
@@ -27,7 +31,7 @@ pub(crate) struct OneMessage {
 
 impl OneMessage {
     /// Encodes a message; `None` if it has 4 GiB or more.
-    pub(crate) fn of(message: &impl Message) -> Option<Self> {
+    fn of(message: &impl Message) -> Option<Self> {
         Some(Self { message: Some(encode(message)?), ended: false })
     }
 
@@ -58,6 +62,16 @@ impl OneMessage {
         };
         Self { message: Some(Bytes::from(middle).slice(start..)), ended: false }
     }
+}
+
+/// A response of one message, which keeps the share until it is sent.
+pub(crate) fn respond(
+    (answer, share): (tonic::Response<impl Message>, Share),
+) -> Result<Response, Status> {
+    let (metadata, message, _extensions) = answer.into_parts();
+    let too_large = || status::rejected(Rejection::AnswerTooLarge);
+    let body = OneMessage::of(&message).ok_or_else(too_large)?;
+    Ok(call::respond(metadata.into_headers(), Body::new(body.counted(share))))
 }
 
 /// A message with its prefix; `None` if it has 4 GiB or more.

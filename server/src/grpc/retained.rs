@@ -70,7 +70,7 @@ impl Retained {
 }
 
 impl Claim {
-    /// The claim of a request. `layers` stores it there for every lasting call.
+    /// The claim of a lasting call to a generated service.
     pub(crate) fn of<T>(request: &Request<T>) -> Result<Arc<Self>, Status> {
         let claim = request.extensions().get::<Arc<Self>>().cloned();
         claim.ok_or_else(|| Status::internal("kvd: a lasting call without a claim"))

@@ -67,6 +67,15 @@ pub(crate) fn unidentified(reason: Unidentified) -> Status {
     Status::new(code, text)
 }
 
+/// An error as etcd's Lock and Election services send it: the bare text with the code `Unknown`. Deadlines and
+/// cancelled calls keep gRPC's own codes.
+pub(crate) fn plain(status: Status) -> Status {
+    match status.code() {
+        Code::DeadlineExceeded | Code::Cancelled => status,
+        _ => Status::unknown(status.message()),
+    }
+}
+
 /// The log returned the answer to another kind of command. Only a broken member does that, or a client that uses a
 /// request id twice.
 pub(crate) fn wrong_answer() -> Status {

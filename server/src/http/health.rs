@@ -12,9 +12,9 @@ use kvd_member::node::Node;
 use kvd_member::request::Consistency;
 
 use super::{Member, PLAIN};
-use crate::grpc::interceptor::not_found;
 use crate::grpc::limits::HEALTH_READ_DEADLINE;
 use crate::grpc::status;
+use crate::http::not_found;
 
 /// A single check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

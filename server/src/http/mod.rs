@@ -22,7 +22,6 @@ use kvd_member::node::Node;
 use kvd_telemetry::metrics::Metrics;
 
 pub use self::access::Access;
-use crate::grpc::interceptor::not_found;
 use crate::grpc::limits::{GRPC_OVERHEAD_BYTES, txn_parts_max};
 use crate::grpc::request_message::Intake;
 
@@ -113,6 +112,11 @@ fn shared_routes() -> Router<Member> {
 /// The answer to any method other than GET.
 async fn only_get() -> impl IntoResponse {
     (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET")], PLAIN, "Method Not Allowed\n")
+}
+
+/// The answer to an unknown path, the same as from etcd's HTTP server.
+async fn not_found() -> Response {
+    (StatusCode::NOT_FOUND, PLAIN, "404 page not found\n").into_response()
 }
 
 #[cfg(test)]

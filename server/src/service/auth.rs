@@ -18,8 +18,8 @@ use kvd_proto::{authpb, etcdserverpb as pb};
 use tonic::{Request, Response, Status};
 
 use super::convert::header;
-use crate::grpc::{caller, request_id, status};
 use crate::credentials::{Credentials, Password, secret};
+use crate::grpc::{caller, request_id, status};
 
 /// Serves Auth.
 pub(crate) struct AuthService {

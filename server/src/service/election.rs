@@ -9,11 +9,10 @@ use kvd_proto::v3electionpb as pb;
 use kvd_proto::v3electionpb::election_server::Election;
 use tonic::{Request, Response, Status};
 
+use super::recipe::{Goal, QueuedKey, Recipes, first_created, prefix, retain, revision, under};
 use crate::grpc::caller;
-use super::recipe::{
-    Goal, QueuedKey, Recipes, first_created, plain, prefix, retain, revision, under,
-};
 use crate::grpc::retained::Claim;
+use crate::grpc::status::plain;
 
 /// Serves Election.
 pub(crate) struct ElectionService {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
+use http::HeaderMap;
 use kvd_core::command::{Command, Txn};
 use kvd_core::outcome::{Applied, Rejection, Response as Answer};
 use kvd_core::query::{EncodedKeys, Keys, ReadTxn};
@@ -17,7 +17,9 @@ use tonic::{Response, Status};
 use super::convert::{header, kv as convert};
 use super::range::Encoded;
 use super::range_stream;
-use crate::grpc::{request_id, status};
+use crate::grpc::call::{Call, decode, respond};
+use crate::grpc::methods::KV;
+use crate::grpc::{one_message, request_id, status};
 
 /// An answer, and the share of the budget that covers its memory until it is sent.
 pub(super) type Counted<T> = Result<(Response<T>, Share), Status>;
@@ -33,17 +35,49 @@ impl KvService {
         Self { node }
     }
 
-    /// The node that serves the requests.
-    pub(super) fn node(&self) -> &Node {
-        &self.node
+    /// Answers a call of one of its methods. Each has one request.
+    pub(super) async fn answer(&self, call: Call) -> Result<axum::response::Response, Status> {
+        let Call { method, mut caller, head, requests, claim } = call;
+        let (message, _share) = requests.only().await?;
+        if let Some(claim) = claim {
+            // A streamed range keeps slices of its request.
+            claim.keep(message.len())?;
+        }
+        match method.id.name {
+            "Range" => {
+                let keys = self.range(&caller, decode(message)?).await?;
+                Ok(respond(HeaderMap::new(), keys.into_body(&self.node, &caller).await?))
+            }
+            "Put" => {
+                caller.request_id = request_id::of(&head.headers)?;
+                one_message::respond(self.put(&caller, decode(message)?).await?)
+            }
+            "Txn" => {
+                let txn = decode(message)?;
+                if !convert::is_read_only(&txn) {
+                    caller.request_id = request_id::of(&head.headers)?;
+                }
+                one_message::respond(self.txn(&caller, txn).await?)
+            }
+            "DeleteRange" => {
+                caller.request_id = request_id::of(&head.headers)?;
+                one_message::respond(self.delete_range(&caller, decode(message)?).await?)
+            }
+            "Compact" => {
+                caller.request_id = request_id::of(&head.headers)?;
+                // Boxed, so that the future of each call stays small.
+                one_message::respond(Box::pin(self.compact(&caller, decode(message)?)).await?)
+            }
+            "RangeStream" => {
+                let pieces = range_stream::open(Arc::clone(&self.node), caller, decode(message)?)?;
+                Ok(respond(HeaderMap::new(), pieces))
+            }
+            name => Err(Status::unimplemented(format!("unknown method {name} for service {KV}"))),
+        }
     }
 
     /// Reads keys.
-    pub(super) async fn range(
-        &self,
-        caller: &Caller,
-        request: pb::RangeRequest,
-    ) -> Result<Encoded, Status> {
+    async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> Result<Encoded, Status> {
         self.node.ranges.inc();
         let consistency = convert::consistency(request.serializable);
         self.node.admit_read(consistency).map_err(status::status)?;
@@ -69,21 +103,8 @@ impl KvService {
         Ok(pb::RangeResponse { header, ..convert::range_response(answer) })
     }
 
-    /// Reads keys in pieces.
-    pub(super) fn range_stream(
-        &self,
-        caller: Caller,
-        request: pb::RangeRequest,
-    ) -> Result<Body, Status> {
-        range_stream::open(Arc::clone(&self.node), caller, request)
-    }
-
     /// Writes a key.
-    pub(super) async fn put(
-        &self,
-        caller: &Caller,
-        request: pb::PutRequest,
-    ) -> Counted<pb::PutResponse> {
+    async fn put(&self, caller: &Caller, request: pb::PutRequest) -> Counted<pb::PutResponse> {
         let put = self.admit(
             caller,
             convert::put_cost(&request),
@@ -138,7 +159,7 @@ impl KvService {
     }
 
     /// Discards history.
-    pub(super) async fn compact(
+    async fn compact(
         &self,
         caller: &Caller,
         request: pb::CompactionRequest,

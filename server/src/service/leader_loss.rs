@@ -2,17 +2,10 @@
 
 use std::time::Duration;
 
-use tonic::metadata::MetadataMap;
-
 use kvd_member::node::Node;
 
 /// Number of checks in a row that must find no leader.
 const LOOKS: u32 = 3;
-
-/// Whether the caller wants its stream to end if this member has no leader.
-pub(crate) fn is_wanted(metadata: &MetadataMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value.as_encoded_bytes() == b"true")
-}
 
 /// Returns when the member had no leader at three checks in a row, one election timeout apart.
 pub(crate) async fn leader_lost(node: &Node) {
@@ -47,15 +40,5 @@ mod tests {
         let mut misses = Misses::default();
         let told = [true, false, false, true, false, false, false].map(|leads| misses.look(leads));
         assert_eq!(told, [false, false, false, false, false, false, true]);
-    }
-
-    #[test]
-    fn only_true_is_a_wish() {
-        let mut metadata = MetadataMap::new();
-        assert!(!is_wanted(&metadata));
-        metadata.insert("hasleader", "false".parse().unwrap());
-        assert!(!is_wanted(&metadata));
-        metadata.insert("hasleader", "true".parse().unwrap());
-        assert!(is_wanted(&metadata));
     }
 }

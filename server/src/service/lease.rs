@@ -16,11 +16,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::grpc::caller::StreamCaller;
 use super::convert::header;
-use super::{leader_loss};
-use crate::grpc::{caller, request_id, status};
+use super::leader_loss;
+use crate::grpc::caller::StreamCaller;
 use crate::grpc::limits::LEASE_RENEWALS_PER_STREAM;
+use crate::grpc::{caller, request_id, status};
 
 /// Bytes that a lease counts against the quota.
 const GRANT_COST_BYTES: u64 = 64;
@@ -97,7 +97,7 @@ impl Lease for LeaseService {
         requests: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let caller = Arc::new(StreamCaller::of(&requests)?);
-        let wants_leader = leader_loss::is_wanted(requests.metadata());
+        let wants_leader = caller::wants_leader(requests.metadata().as_ref());
         let (node, shutdown) = (Arc::clone(&self.node), self.shutdown.clone());
         let ended = async move {
             let lost = async {

@@ -5,9 +5,10 @@ use kvd_proto::v3lockpb as pb;
 use kvd_proto::v3lockpb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
+use super::recipe::{Goal, Recipes, retain};
 use crate::grpc::caller;
-use super::recipe::{Goal, Recipes, plain, retain};
 use crate::grpc::retained::Claim;
+use crate::grpc::status::plain;
 
 /// Serves Lock.
 pub(crate) struct LockService {

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::backup;
 use super::convert::header;
 use super::convert::maintenance::{self as convert, AlarmAsked};
-use super::{downgrade};
+use super::downgrade;
 use crate::grpc::{caller, status};
 
 /// Serves Maintenance.

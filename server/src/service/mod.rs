@@ -11,7 +11,6 @@ mod election;
 pub(crate) mod entrance;
 mod health;
 mod kv;
-mod kv_server;
 mod leader_loss;
 mod lease;
 mod lock;
@@ -26,8 +25,10 @@ mod watch;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::response::Response;
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
+use kvd_net::request::is_grpc;
 use kvd_proto::etcdserverpb::auth_server::AuthServer;
 use kvd_proto::etcdserverpb::cluster_server::ClusterServer;
 use kvd_proto::etcdserverpb::lease_server::LeaseServer;
@@ -38,6 +39,7 @@ use kvd_proto::session::sessions_server::SessionsServer;
 use kvd_proto::v3electionpb::election_server::ElectionServer;
 use kvd_proto::v3lockpb::lock_server::LockServer;
 use kvd_telemetry::metrics::Metrics;
+use tonic::Status;
 use tonic::service::Routes;
 
 use self::auth::AuthService;
@@ -45,19 +47,18 @@ use self::cluster::ClusterService;
 use self::election::ElectionService;
 use self::health::HealthService;
 use self::kv::KvService;
-use crate::grpc::interceptor::Calls;
 use self::lease::LeaseService;
 use self::lock::LockService;
 use self::maintenance::MaintenanceService;
 use self::members::MembersService;
 use self::recipe::Recipes;
-use crate::grpc::retained::Retained;
 use self::sessions::SessionsService;
 use self::watch::WatchService;
-use crate::grpc::many_messages::WatchServer;
 use crate::credentials::Credentials;
+use crate::grpc::call::Call;
+use crate::grpc::interceptor::Interceptor;
+use crate::grpc::{generated, methods};
 use crate::listen::Services;
-use crate::grpc::limits::GRPC_OVERHEAD_BYTES;
 use crate::times::Times;
 
 /// Changes the seed for locks and elections, so that they draw other lease ids than the Lease service.
@@ -74,40 +75,75 @@ pub fn services(
     seed: u64,
     plain: impl FnOnce(Router) -> Router,
 ) -> Services {
-    let methods = methods::METHODS.iter().map(|method| metrics.method(method)).collect();
+    let interceptor = Interceptor::new(Arc::clone(&node), metrics, Arc::clone(&credentials));
     let shutdown = until_end_of_service(&node, shutdown);
-    let received_max = node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
     let kv = KvService::new(Arc::clone(&node));
     let lease = LeaseServer::new(LeaseService::new(Arc::clone(&node), seed, shutdown.clone()));
     let cluster = ClusterServer::new(ClusterService::new(Arc::clone(&node)));
     let auth = AuthServer::new(AuthService::new(Arc::clone(&node), Arc::clone(&credentials)));
     let maintenance = MaintenanceServer::new(MaintenanceService::new(Arc::clone(&node)));
     node.serve_watches();
-    let watch = WatchService::new(Arc::clone(&node), shutdown.clone());
+    let watch = WatchService::new(Arc::clone(&node), Arc::clone(&credentials), shutdown.clone());
     let recipes = Recipes::new(Arc::clone(&node), seed ^ RECIPES, shutdown.clone());
     let lock = LockServer::new(LockService::new(recipes.clone()));
     let election = ElectionServer::new(ElectionService::new(recipes));
     let sessions = SessionsServer::new(SessionsService::new(Arc::clone(&node)));
     let members = MembersServer::new(MembersService::new(Arc::clone(&node), times));
     let health = HealthServer::new(HealthService::new(Arc::clone(&node), shutdown));
-    // `generated` checks the size of messages. These limits only replace tonic's own, which can be lower.
-    let services = Routes::default()
-        .add_service(WatchServer::new(watch, received_max))
-        .add_service(lease.max_decoding_message_size(received_max))
-        .add_service(auth.max_decoding_message_size(received_max))
-        .add_service(cluster.max_decoding_message_size(received_max))
-        .add_service(maintenance.max_decoding_message_size(received_max))
-        .add_service(lock.max_decoding_message_size(received_max))
-        .add_service(election.max_decoding_message_size(received_max))
-        .add_service(sessions.max_decoding_message_size(received_max))
-        .add_service(members.max_decoding_message_size(received_max))
-        .add_service(health.max_decoding_message_size(received_max))
+    // These services get only messages whose size was checked, so tonic must not refuse any with a text of its own.
+    let generated = Routes::default()
+        .add_service(lease.max_decoding_message_size(usize::MAX))
+        .add_service(auth.max_decoding_message_size(usize::MAX))
+        .add_service(cluster.max_decoding_message_size(usize::MAX))
+        .add_service(maintenance.max_decoding_message_size(usize::MAX))
+        .add_service(lock.max_decoding_message_size(usize::MAX))
+        .add_service(election.max_decoding_message_size(usize::MAX))
+        .add_service(sessions.max_decoding_message_size(usize::MAX))
+        .add_service(members.max_decoding_message_size(usize::MAX))
+        .add_service(health.max_decoding_message_size(usize::MAX))
         .into_axum_router();
-    let nothing = Router::new().fallback(layers::not_found);
-    let retained = Retained::of_process();
-    let calls = Calls { node, metrics, credentials, methods, received_max, retained, kv, services };
-    let calls = Arc::new(calls);
-    calls.before(plain(calls.before(nothing).into()))
+    let api = Arc::new(Api { node, credentials, interceptor, kv, watch, generated });
+    api.before(plain(api.before(Router::new()).into()))
+}
+
+/// All gRPC services, behind their interceptor.
+struct Api {
+    node: Arc<Node>,
+    credentials: Arc<Credentials>,
+    interceptor: Interceptor,
+    kv: KvService,
+    watch: WatchService,
+    /// All other services.
+    generated: Router,
+}
+
+impl Api {
+    /// Answers gRPC, and passes other requests to `plain`.
+    fn before(self: &Arc<Self>, plain: Router) -> Services {
+        let api = Arc::clone(self);
+        let plain = Services::from(plain);
+        Services::new(move |request| {
+            if !is_grpc(&request) {
+                return plain.answer(request);
+            }
+            let api = Arc::clone(&api);
+            Box::pin(
+                async move { Ok(api.interceptor.answer(request, |call| api.serve(call)).await) },
+            )
+        })
+    }
+
+    async fn serve(&self, mut call: Call) -> Result<Response, Status> {
+        match call.method.id.service {
+            methods::KV => self.kv.answer(call).await,
+            methods::WATCH => self.watch.answer(call),
+            _ => {
+                call.head.extensions.insert(Arc::clone(&self.credentials));
+                // Boxed, so that the future of each call of KV stays small.
+                Box::pin(generated::answer(&self.generated, &self.node.budgets, call)).await
+            }
+        }
+    }
 }
 
 /// The signal that ends streams: the member stops, or its state turns out to be wrong.

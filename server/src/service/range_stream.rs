@@ -9,7 +9,6 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use kvd_core::command::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
@@ -28,8 +27,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::convert::{header, kv as convert};
-use crate::grpc::{one_message, status};
 use crate::grpc::limits::{STREAM_KEYS_FIRST, STREAM_KEYS_MAX};
+use crate::grpc::{messages, one_message, status};
 
 /// Checks a request and answers it piece by piece.
 pub(super) fn open(
@@ -68,11 +67,8 @@ pub(super) fn open(
             () = frames.closed() => return,
             ended = send(&node, &caller, first, &frames) => ended,
         };
-        let mut trailers = HeaderMap::new();
-        // Only a status with invalid metadata fails, and ours have none.
-        let _valid =
-            ended.map_or_else(status::status, |()| Status::ok("")).add_header(&mut trailers);
-        let _client_gone = frames.send(Frame::trailers(trailers)).await;
+        let status = ended.map_or_else(status::status, |()| Status::ok(""));
+        let _client_gone = frames.send(Frame::trailers(messages::trailers(&status))).await;
     });
     Ok(Body::new(StreamBody::new(ReceiverStream::new(body).map(Ok::<_, Infallible>))))
 }

@@ -7,7 +7,10 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::Stream;
+use axum::body::Body;
+use axum::response::Response;
+use futures_util::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use http::HeaderMap;
 use kvd_member::error::Unavailable;
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
@@ -17,35 +20,37 @@ use kvd_member::watch::{
 use kvd_proto::etcdserverpb as pb;
 use pb::watch_request::RequestUnion;
 use tokio::task::AbortHandle;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status};
 
-use crate::grpc::caller::StreamCaller;
 use super::convert::watch as convert;
-use super::leader_loss::{self, leader_lost};
+use super::leader_loss::leader_lost;
+use crate::credentials::Credentials;
+use crate::grpc::call::{self, Call, decode, respond};
+use crate::grpc::caller::{StreamCaller, wants_leader};
+use crate::grpc::limits::GRPC_OVERHEAD_BYTES;
+use crate::grpc::many_messages::{ManyMessages, Outgoing};
 use crate::grpc::retained::Claim;
 use crate::grpc::status;
-use crate::grpc::many_messages::Outgoing;
-use crate::grpc::limits::GRPC_OVERHEAD_BYTES;
 
 /// Serves Watch.
-pub(crate) struct WatchService {
+pub(super) struct WatchService {
     node: Arc<Node>,
+    credentials: Arc<Credentials>,
     shutdown: Shutdown,
 }
 
 impl WatchService {
     /// Serves Watch from this node.
-    pub(crate) fn new(node: Arc<Node>, shutdown: Shutdown) -> Self {
-        Self { node, shutdown }
+    pub(super) fn new(node: Arc<Node>, credentials: Arc<Credentials>, shutdown: Shutdown) -> Self {
+        Self { node, credentials, shutdown }
     }
 
-    /// Opens a stream.
-    pub(crate) fn open(
-        &self,
-        request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Result<WatchResponses, Status> {
-        let (caller, claim) = (StreamCaller::of(&request)?, Claim::of(&request)?);
-        let wants_leader = leader_loss::is_wanted(request.metadata());
+    /// Answers a call of its only method: opens a stream.
+    pub(super) fn answer(&self, call: Call) -> Result<Response, Status> {
+        let Call { caller, head, requests, claim, .. } = call;
+        let claim = claim.expect("a stream is a lasting call");
+        let requests = call::messages(requests, Arc::clone(&claim)).map(|message| decode(message?));
+        let caller = StreamCaller::new(Arc::clone(&self.credentials), caller, &head.headers)?;
         let (stream, messages) = self.node.watch(&caller.anonymous).map_err(status::status)?;
         let failed = Arc::new(OnceLock::new());
         let client = Client {
@@ -54,16 +59,19 @@ impl WatchService {
             claim,
             stream,
             failed: Arc::clone(&failed),
-            wants_leader,
+            wants_leader: wants_leader(&head.headers),
             shutdown: self.shutdown.clone(),
         };
-        let driver = tokio::spawn(client.drive(request.into_inner())).abort_handle();
+        let driver = tokio::spawn(client.drive(requests.boxed())).abort_handle();
         let fragment_bytes = self.node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
         let node = Arc::clone(&self.node);
         let parts = VecDeque::new();
-        Ok(WatchResponses { node, messages, failed, parts, fragment_bytes, driver })
+        let responses = WatchResponses { node, messages, failed, parts, fragment_bytes, driver };
+        Ok(respond(HeaderMap::new(), Body::new(ManyMessages::new(responses))))
     }
 }
+
+type Requests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
 
 /// The requests of one client's stream.
 struct Client {
@@ -78,7 +86,7 @@ struct Client {
 }
 
 impl Client {
-    async fn drive(self, requests: Streaming<pb::WatchRequest>) {
+    async fn drive(self, requests: Requests) {
         let leader_lost = async {
             if self.wants_leader {
                 leader_lost(&self.node).await;
@@ -95,14 +103,14 @@ impl Client {
         }
     }
 
-    /// Handles requests in order. Returns when a request cannot be read, or when the client cancels the stream. If the
-    /// client only ends its requests, it still gets events: the JSON gateway relies on that.
-    async fn serve(&self, mut requests: Streaming<pb::WatchRequest>) {
+    /// Handles requests in order. Returns when a request cannot be read. If the client only ends or cancels its
+    /// requests, it still gets events: the JSON gateway relies on that.
+    async fn serve(&self, mut requests: Requests) {
         loop {
-            let handled = match requests.message().await {
+            let handled = match requests.try_next().await {
                 Ok(Some(request)) => self.handle(request).await,
-                Ok(None) => std::future::pending().await,
-                Err(status) => Err(status),
+                Err(status) if status.code() != Code::Cancelled => Err(status),
+                Ok(None) | Err(_) => std::future::pending().await,
             };
             if let Err(status) = handled {
                 let _first = self.failed.set(status);
@@ -166,19 +174,19 @@ impl Client {
 }
 
 /// The responses to one client's stream.
-pub(crate) struct WatchResponses {
+struct WatchResponses {
     node: Arc<Node>,
     messages: WatchMessages,
     failed: Arc<OnceLock<Status>>,
     /// The parts of a split response that have not been sent yet.
-    parts: VecDeque<Outgoing>,
+    parts: VecDeque<Outgoing<pb::WatchResponse>>,
     /// A response of at least this many bytes is split, if the watch allows that.
     fragment_bytes: usize,
     driver: AbortHandle,
 }
 
 impl Stream for WatchResponses {
-    type Item = Result<Outgoing, Status>;
+    type Item = Result<Outgoing<pb::WatchResponse>, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();

@@ -27,7 +27,7 @@ use crate::peer_side::PeerSide;
 use crate::quorum::forward::{Forwarder, ToLeader};
 use crate::quorum::propose::Proposer;
 use crate::quorum::reads::ReadRounds;
-use crate::raft::{ConsensusError, Checkpoints, LogStore, Raft};
+use crate::raft::{Checkpoints, ConsensusError, LogStore, Raft};
 use crate::raft::{Installer, Parts as RaftParts, RaftConfig, SnapshotSender};
 use crate::shutdown::Shutdown;
 use crate::tasks::reclaim::Asked;

@@ -15,10 +15,10 @@ use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tonic::Status;
 
 use super::{body_bytes_max, call, json};
-use crate::listen::limits::STREAM_WINDOW_BYTES;
 use crate::grpc::limits::SMALL_MESSAGE_BYTES;
 use crate::grpc::request_message::Intake;
 use crate::grpc::status;
+use crate::listen::limits::STREAM_WINDOW_BYTES;
 
 /// The messages of a body that is being read.
 pub(super) struct Requests {

@@ -49,7 +49,7 @@ pub(crate) fn responses(
     from: Header,
     message: Message,
     fragment_bytes: usize,
-) -> VecDeque<Outgoing> {
+) -> VecDeque<Outgoing<pb::WatchResponse>> {
     let base = |id: WatchId, revision: Revision| pb::WatchResponse {
         header: header(from, revision),
         watch_id: id.0,
@@ -89,7 +89,11 @@ pub(crate) fn responses(
 
 /// Splits a response between events. Each part is below the limit or has one event. All but the last say that more
 /// follows.
-fn fragments(head: &pb::WatchResponse, batch: &Arc<Batch>, bytes_max: usize) -> VecDeque<Outgoing> {
+fn fragments(
+    head: &pb::WatchResponse,
+    batch: &Arc<Batch>,
+    bytes_max: usize,
+) -> VecDeque<Outgoing<pb::WatchResponse>> {
     let events = &batch.events;
     // The flag for "more follows" takes two bytes.
     let head_bytes = head.encoded_len() + 2;

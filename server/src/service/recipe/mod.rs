@@ -171,15 +171,6 @@ impl Recipes {
     }
 }
 
-/// An error as etcd's Lock and Election services send it: the bare text with the code `Unknown`. Deadlines and
-/// cancelled calls keep gRPC's own codes.
-pub(super) fn plain(status: Status) -> Status {
-    match status.code() {
-        Code::DeadlineExceeded | Code::Cancelled => status,
-        _ => Status::unknown(status.message()),
-    }
-}
-
 /// Counts the memory of a call that will wait, and returns copies of its name and value. The originals would keep their
 /// whole message in memory.
 pub(super) fn retain(claim: &Claim, name: Bytes, value: Bytes) -> Result<(Bytes, Bytes), Status> {
@@ -269,6 +260,7 @@ pub(super) fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::grpc::status::plain;
 
     #[test]
     fn keys_have_the_layout_that_clients_use() {

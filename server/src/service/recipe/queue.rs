@@ -8,9 +8,8 @@ use kvd_proto::mvccpb::KeyValue;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::{
-    Recipes, created_at, first_created, found, key, last_created, op, plain, prefix, revision,
-};
+use super::{Recipes, created_at, first_created, found, key, last_created, op, prefix, revision};
+use crate::grpc::status::plain;
 
 /// A caller's key in the queue.
 pub(crate) struct QueuedKey {
