@@ -1,9 +1,14 @@
 //! How a command fails: etcdctl's exit codes, and one line on stderr.
 
+use std::{fmt, io};
+
 use kvd_client::{Code, Error, EtcdError, WatchEnd, concurrency};
+use tokio::task::JoinError;
 
-use crate::output::terminal;
+use crate::compat::quote::escape;
 
+/// The reader of stdout has all that it wants.
+const READER_GONE: u8 = 0;
 /// Any error of the server or the client.
 const ERROR: u8 = 1;
 /// The client could not be created.
@@ -57,6 +62,15 @@ impl Failure {
         Self::new(BAD_ARGS, text)
     }
 
+    /// The reader has closed the pipe, as in `kvctl get a z | head`. The command ends without an error message.
+    pub(crate) fn reader_gone() -> Self {
+        Self::new(READER_GONE, "")
+    }
+
+    pub(crate) fn is_reader_gone(&self) -> bool {
+        self.code == READER_GONE
+    }
+
     /// An invalid command line ends with exit code 1, as in etcdctl.
     pub(crate) fn from_syntax(error: &clap::Error) -> Self {
         // Without its suggestions, an error has an empty line too many.
@@ -105,12 +119,19 @@ impl Failure {
 
     /// Escapes the texts, which may hold those of a server.
     fn on_one_line(self) -> Self {
-        let line = |text: String| terminal::key(text.as_bytes());
+        let line = |text: String| escape(text.as_bytes(), &[]);
         Self { text: line(self.text), detail: self.detail.map(line), ..self }
     }
 
     fn new(code: u8, text: impl Into<String>) -> Self {
         Self { code, text: text.into(), detail: None }
+    }
+}
+
+/// The text, for an error that contains another one.
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 
@@ -188,6 +209,18 @@ fn cure(refusal: EtcdError) -> Option<&'static str> {
         EtcdError::TooManyOps => "split the transaction, or raise --max-txn-ops on every member",
         _ => return None,
     })
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::error(error.to_string())
+    }
+}
+
+impl From<JoinError> for Failure {
+    fn from(error: JoinError) -> Self {
+        Self::error(error.to_string())
+    }
 }
 
 impl From<WatchEnd> for Failure {

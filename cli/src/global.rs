@@ -1,19 +1,19 @@
 //! The flags of every command. A flag overrides `KVCTL_<FLAG>`, which overrides `ETCDCTL_<FLAG>`, which overrides the
 //! context.
 
-use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
 use kvd_client::{Client, Code, Credentials, Error, Options};
 use kvd_config::{parse_bool, parse_duration};
 
-use crate::compat::{cobra, name};
-use crate::connect::context::Context;
+use crate::compat::cobra;
+use crate::compat::name::Name;
+use crate::connect::context::{Context, Contexts, Store};
 use crate::connect::encryption::{Encryption, EncryptionArgs};
 use crate::connect::{diagnosis, password};
 use crate::failure::Failure;
-use crate::output::{Shown, terminal};
+use crate::output::{Format, Printer, terminal};
 
 /// Command-line arguments.
 #[derive(Args, Debug, Default)]
@@ -65,7 +65,7 @@ pub(crate) struct GlobalArgs {
     pub(crate) dry_run: bool,
     /// Take settings that are not given from this context; an empty name means none [env: KVCTL_CONTEXT]
     #[arg(long, global = true, value_name = "NAME")]
-    pub(crate) context: Option<String>,
+    context: Option<String>,
     #[command(flatten)]
     encryption: EncryptionArgs,
 }
@@ -76,29 +76,32 @@ pub(crate) struct Global {
     pub(crate) options: Options,
     /// The settings for encryption, from which the client's options are made.
     pub(crate) encryption: Encryption,
-    pub(crate) format: Format,
-    pub(crate) hex: bool,
-    /// Whether people read stdout, and not a program that expects what etcdctl prints.
-    pub(crate) on_terminal: bool,
+    /// The name by which the program was called.
+    pub(crate) called: Name,
+    pub(crate) printer: Printer,
     /// Whether the command only says what it would change.
     pub(crate) dry_run: bool,
     /// The name of the only member to use.
     pub(crate) member: Option<String>,
 }
 
-/// Output format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
-    Simple,
-    Fields,
-    Json,
-    Protobuf,
-    Table,
-    /// kvctl's own JSON.
-    Own,
-}
-
 impl GlobalArgs {
+    /// The context that the command line or a variable names, or else the one in use. In place of etcdctl, the program
+    /// uses only a context that is named.
+    pub(crate) fn chosen_context(
+        &self,
+        called: Name,
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<Context, Failure> {
+        let name = self.context.clone().or_else(|| env("KVCTL_CONTEXT"));
+        match Store::find(env) {
+            Some(store) if name.is_some() || !called.is_etcds() => {
+                store.load()?.find(name.as_deref())
+            }
+            _ => Contexts::default().find(name.as_deref()),
+        }
+    }
+
     /// The given flags for the connection, by name.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, Option<String>)> {
         let own = [
@@ -118,6 +121,7 @@ impl GlobalArgs {
 impl Global {
     pub(crate) fn resolve(
         args: GlobalArgs,
+        called: Name,
         env: impl Fn(&str) -> Option<String>,
         context: &Context,
     ) -> Result<Self, Failure> {
@@ -142,10 +146,11 @@ impl Global {
         for (flag, name, option) in durations {
             let is_typed = flag.is_some();
             if let Some(text) = flag.or_else(|| set(name)) {
-                let duration = bounded(&text);
-                let told =
-                    |failure| if is_typed { cobra::of_flag(name, &text, failure) } else { failure };
-                *option = duration.map_err(told)?;
+                *option =
+                    bounded(&text).map_err(|failure| match is_typed && called.is_etcds() {
+                        true => Failure::error(cobra::of_duration(name, &text, failure.text)),
+                        false => failure,
+                    })?;
             }
         }
         let given = |flag: Option<String>, name: &str| {
@@ -174,36 +179,44 @@ impl Global {
             },
         };
         let hex = args.hex.or_else(|| set("HEX").and_then(|value| parse_bool(&value)));
-        let (hex, dry_run) = (hex.unwrap_or(false), args.dry_run);
-        let on_terminal = stdout().is_terminal() && !name::is_etcds();
+        let printer = Printer::new(called, format, hex.unwrap_or(false));
         Ok(Self {
             options,
             encryption,
-            format,
-            hex,
-            on_terminal,
-            dry_run,
+            called,
+            printer,
+            dry_run: args.dry_run,
             member: args.only_member,
         })
-    }
-
-    /// The form of keys and values in the simple format.
-    pub(crate) fn shown(&self) -> Shown {
-        match self.hex {
-            true => Shown::Hex,
-            false if self.on_terminal => Shown::OnTerminal,
-            false => Shown::Unchanged,
-        }
     }
 
     /// Looks up the endpoints, if they are in DNS or if a member is named.
     pub(crate) async fn discovered(mut self) -> Result<Self, Failure> {
         self.options = self.options.discovered().await?;
         if let Some(name) = &self.member {
-            let found = Box::pin(diagnosis::explained(&self, self.endpoints_of(name)));
+            let found = Box::pin(self.explained(self.endpoints_of(name)));
             self.options.endpoints = found.await?;
         }
         Ok(self)
+    }
+
+    /// Runs a part of a command, and ends it early if no endpoint will ever answer.
+    pub(crate) async fn explained<T>(
+        &self,
+        part: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            result = part => result,
+            failure = diagnosis::hopeless(&self.options.endpoints, &self.encryption) => Err(failure),
+        }
+    }
+
+    /// Runs a command that reports each endpoint by itself. Meanwhile, prints why endpoints do not answer.
+    pub(crate) async fn annotated<T>(&self, command: impl Future<Output = T>) -> T {
+        tokio::select! {
+            result = command => result,
+            never = diagnosis::annotate(&self.options.endpoints, &self.encryption) => never,
+        }
     }
 
     async fn endpoints_of(&self, name: &str) -> Result<Vec<String>, Failure> {
@@ -225,6 +238,30 @@ impl Global {
         Err(Failure::bad_args(format!("--member: {name:?} is not one of {}", names.join(", "))))
     }
 
+    /// The given endpoints, or with `cluster` those of all members.
+    pub(crate) async fn endpoints(
+        &self,
+        client: &Client,
+        cluster: bool,
+    ) -> Result<Vec<String>, Failure> {
+        if !cluster {
+            return Ok(self.options.endpoints.clone());
+        }
+        if self.member.is_some() {
+            return Err(Failure::bad_args("--member and --cluster exclude each other"));
+        }
+        let members = client.member_list().await.map_err(|error| {
+            let mut failure = Failure::from(error);
+            if self.called.is_etcds() {
+                let context = "failed to fetch endpoints from etcd cluster member list";
+                failure.text = format!("{context}: {}", failure.text);
+            }
+            failure
+        });
+        let members = members?.members;
+        Ok(members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    }
+
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         Ok(Client::lazy(self.options.clone())?)
     }
@@ -235,42 +272,6 @@ impl Global {
         match client.exactly_once().await {
             Err(Error::Refused { code: Code::Unimplemented, .. }) => Ok(client),
             writer => Ok(writer?),
-        }
-    }
-
-    /// Refuses output formats that the command does not support, before anything is done. Every command with JSON
-    /// supports kvctl's own.
-    pub(crate) fn allow(&self, formats: &[Format]) -> Result<(), Failure> {
-        let equivalent = if self.format == Format::Own { Format::Json } else { self.format };
-        if formats.contains(&self.format) || formats.contains(&equivalent) {
-            return Ok(());
-        }
-        let name = self.format.name();
-        Err(Failure::bad_feature(format!("{name} not supported as output format")))
-    }
-}
-
-impl Format {
-    fn parse(name: &str) -> Result<Self, Failure> {
-        let all = [Self::Simple, Self::Fields, Self::Json, Self::Protobuf, Self::Table];
-        let found = all.into_iter().find(|format| format.name() == name);
-        found.ok_or_else(|| Failure::bad_feature("unsupported output format"))
-    }
-
-    /// The format that `-o` names.
-    fn own(name: &str) -> Result<Self, Failure> {
-        let unknown = || Failure::bad_feature(format!("unsupported output {name:?}: use json"));
-        (name == "json").then_some(Self::Own).ok_or_else(unknown)
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Simple => "simple",
-            Self::Fields => "fields",
-            Self::Json => "json",
-            Self::Protobuf => "protobuf",
-            Self::Table => "table",
-            Self::Own => "-o json",
         }
     }
 }
@@ -303,10 +304,8 @@ pub(crate) fn bounded(text: &str) -> Result<Duration, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
-    use crate::CommandLine;
+    use crate::program::syntax;
 
     #[test]
     fn a_flag_wins_over_our_variable_that_over_etcdctls_and_that_over_the_context() {
@@ -319,12 +318,12 @@ mod tests {
             "ETCDCTL_COMMAND_TIMEOUT" => Some("7s".to_owned()),
             _ => None,
         };
-        let global = Global::resolve(GlobalArgs::default(), both, &context).unwrap();
+        let global = Global::resolve(GlobalArgs::default(), Name::Kvctl, both, &context).unwrap();
         assert_eq!(global.options.endpoints, ["k:1", "l:1"]);
         assert_eq!(global.options.request_timeout, Duration::from_secs(7));
         assert_eq!(global.options.connect_timeout, Duration::from_secs(9));
         let typed = GlobalArgs { endpoints: vec!["f:1".to_owned()], ..GlobalArgs::default() };
-        let global = Global::resolve(typed, both, &context).unwrap();
+        let global = Global::resolve(typed, Name::Kvctl, both, &context).unwrap();
         assert_eq!(global.options.endpoints, ["f:1"]);
     }
 
@@ -336,7 +335,10 @@ mod tests {
         let login = |set: &'static [(&str, &str)]| {
             let find = |name: &str| set.iter().find(|(known, _)| *known == name);
             let env = |name: &str| find(name).map(|(_, value)| (*value).to_owned());
-            Global::resolve(GlobalArgs::default(), env, &context).unwrap().options.credentials
+            Global::resolve(GlobalArgs::default(), Name::Kvctl, env, &context)
+                .unwrap()
+                .options
+                .credentials
         };
         let password = |user: &str, password: &str| {
             Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
@@ -363,7 +365,10 @@ mod tests {
             "get -o json k",
         ] {
             let words = ["kvctl"].into_iter().chain(words.split(' '));
-            let refused = CommandLine::try_parse_from(words).err().map(|error| error.to_string());
+            let refused = syntax(Name::Kvctl)
+                .try_get_matches_from(words)
+                .err()
+                .map(|error| error.to_string());
             assert_eq!(refused, None);
         }
     }
@@ -375,16 +380,21 @@ mod tests {
             "ETCDCTL_WRITE_OUT" => Some("fields".to_owned()),
             _ => None,
         };
-        let global = Global::resolve(GlobalArgs::default(), both, &Context::default()).unwrap();
-        assert_eq!(global.format, Format::Own);
+        let global =
+            Global::resolve(GlobalArgs::default(), Name::Kvctl, both, &Context::default()).unwrap();
+        assert_eq!(global.printer.format, Format::Own);
         let typed = GlobalArgs { write_out: Some("json".to_owned()), ..GlobalArgs::default() };
-        assert_eq!(Global::resolve(typed, both, &Context::default()).unwrap().format, Format::Json);
+        assert_eq!(
+            Global::resolve(typed, Name::Kvctl, both, &Context::default()).unwrap().printer.format,
+            Format::Json
+        );
     }
 
     #[test]
     fn unknown_formats_are_refused() {
         let args = GlobalArgs { write_out: Some("yaml".to_owned()), ..GlobalArgs::default() };
-        let failure = Global::resolve(args, |_| None, &Context::default()).unwrap_err();
+        let failure =
+            Global::resolve(args, Name::Kvctl, |_| None, &Context::default()).unwrap_err();
         assert_eq!(failure, Failure::bad_feature("unsupported output format"));
     }
 }

@@ -1,9 +1,10 @@
-//! The operating system: signals, the end of child processes, and the time of day.
+//! The operating system: signals, the end of child processes, the time of day, and data directories.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::SystemTime;
 
@@ -20,9 +21,8 @@ pub(crate) struct Signals {
 
 impl Signals {
     pub(crate) fn new() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::error(error.to_string()));
-        let interrupt = listen(SignalKind::interrupt())?;
-        Ok(Self { interrupt, terminate: listen(SignalKind::terminate())? })
+        let interrupt = signal(SignalKind::interrupt())?;
+        Ok(Self { interrupt, terminate: signal(SignalKind::terminate())? })
     }
 
     /// The next signal number.
@@ -72,4 +72,9 @@ pub(crate) fn not_started(program: &OsStr, error: &io::Error) -> String {
 #[expect(clippy::disallowed_methods, reason = "only the time of day is the same on all machines")]
 pub(crate) fn now() -> SystemTime {
     SystemTime::now()
+}
+
+/// Whether a data directory belongs to kvd, and not to etcd.
+pub(crate) fn is_of_kvd(folder: &Path) -> bool {
+    folder.join("member/FORMAT").is_file()
 }

@@ -12,13 +12,14 @@ use kvd_client::{Error, EtcdError};
 use kvd_core::auth::{self, Need, PermissionKind, ROOT};
 use kvd_core::range::KeyRange;
 
-use crate::command::{bytes_of, no_dry_run};
+use super::reply::AuthReply;
+use crate::command::{DryRun, Needs, Run, bytes_of, no_dry_run};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::terminal::inline;
-use crate::output::{AuthReply, CHANGE_FORMATS, Outcome, Reply};
+use crate::output::{CHANGE_FORMATS, Outcome};
 
-/// Command-line arguments.
+/// Turn authentication on and off, and check rights
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct Auth {
@@ -71,9 +72,41 @@ enum What {
     Watch,
 }
 
+impl Run for Auth {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> =
+        DryRun::Would(|it, global| Box::pin(async { it.preview(global).await.map(inline) }));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        let reply = match self.command {
+            AuthCommand::Enable { arguments } => {
+                no_arguments("enable", &arguments)?;
+                enable(global).await?
+            }
+            AuthCommand::Disable { arguments } => {
+                no_arguments("disable", &arguments)?;
+                global.printer.allow(&CHANGE_FORMATS)?;
+                let answer = global.client()?.auth_disable(AuthDisableRequest {}).await?;
+                AuthReply::done("Authentication Disabled", &answer, answer.header)
+            }
+            AuthCommand::Status { arguments } => {
+                no_arguments("status", &arguments)?;
+                global.printer.allow(&CHANGE_FORMATS)?;
+                let answer = global.client()?.auth_status(AuthStatusRequest {}).await?;
+                let (enabled, revision) = (answer.enabled, answer.auth_revision);
+                let text = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
+                let reply = AuthReply::shown(text, &answer, answer.header);
+                reply.with_flag("enabled", enabled).with_number("authRevision", revision)
+            }
+            AuthCommand::Can(can) => return can.run(global).await,
+        };
+        Ok(Outcome::printed(reply.print(global.printer)))
+    }
+}
+
 impl Auth {
     /// The change that the command would make.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let client = global.client()?;
         let is_on =
             async || Ok::<_, Failure>(client.auth_status(AuthStatusRequest {}).await?.enabled);
@@ -100,34 +133,8 @@ impl Auth {
                 }
                 .to_owned())
             }
-            _ => Err(no_dry_run()),
+            AuthCommand::Status { .. } | AuthCommand::Can(_) => Err(no_dry_run()),
         }
-    }
-
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        let reply = match self.command {
-            AuthCommand::Enable { arguments } => {
-                no_arguments("enable", &arguments)?;
-                enable(global).await?
-            }
-            AuthCommand::Disable { arguments } => {
-                no_arguments("disable", &arguments)?;
-                global.allow(&CHANGE_FORMATS)?;
-                let answer = global.client()?.auth_disable(AuthDisableRequest {}).await?;
-                AuthReply::done("Authentication Disabled", &answer, answer.header)
-            }
-            AuthCommand::Status { arguments } => {
-                no_arguments("status", &arguments)?;
-                global.allow(&CHANGE_FORMATS)?;
-                let answer = global.client()?.auth_status(AuthStatusRequest {}).await?;
-                let (enabled, revision) = (answer.enabled, answer.auth_revision);
-                let text = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
-                let reply = AuthReply::shown(text, &answer, answer.header);
-                reply.with_flag("enabled", enabled).with_number("authRevision", revision)
-            }
-            AuthCommand::Can(can) => return can.run(global).await,
-        };
-        Ok(Outcome::printed(Reply::Auth(reply).print(global)))
     }
 }
 
@@ -140,7 +147,7 @@ fn no_arguments(command: &str, arguments: &[String]) -> Result<(), Failure> {
 
 /// As in etcdctl, this gives the role `root` to the user `root` if that is all that is missing.
 async fn enable(global: &Global) -> Result<AuthReply, Failure> {
-    global.allow(&CHANGE_FORMATS)?;
+    global.printer.allow(&CHANGE_FORMATS)?;
     let client = global.client()?;
     let mut enabled = client.auth_enable(AuthEnableRequest {}).await;
     if matches!(&enabled, Err(error) if error.etcd() == Some(EtcdError::RootRoleNotExist)) {

@@ -1,5 +1,17 @@
 //! Commands for authentication, users and roles.
 
-pub(crate) mod auth;
-pub(crate) mod role;
-pub(crate) mod user;
+mod auth;
+mod reply;
+mod role;
+mod user;
+
+use crate::command::{Entry, Family};
+
+pub(crate) const FAMILY: Family = Family {
+    subject: "users and permissions",
+    commands: &[
+        Entry::new::<auth::Auth>("auth"),
+        Entry::new::<user::User>("user"),
+        Entry::new::<role::Role>("role"),
+    ],
+};

@@ -12,14 +12,15 @@ use kvd_client::proto::etcdserverpb::{
 };
 use kvd_client::{Error, EtcdError, FROM_KEY, prefix_end};
 
+use super::reply::AuthReply;
 use super::user::only;
-use crate::command::{bytes_of, no_dry_run};
+use crate::command::{DryRun, Needs, Run, bytes_of, no_dry_run};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::terminal::inline;
-use crate::output::{AuthReply, MESSAGE_FORMATS, Outcome, Reply};
+use crate::output::{MESSAGE_FORMATS, Outcome};
 
-/// Command-line arguments.
+/// Manage roles and their permissions
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 #[command(after_help = "\
@@ -84,26 +85,30 @@ struct Keys {
     from_key: bool,
 }
 
-impl Role {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Role {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> =
+        DryRun::Would(|it, global| Box::pin(async { it.preview(global).await.map(inline) }));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let reply = match self.command {
             RoleCommand::Add { arguments } => {
                 let [name] = only(arguments, "role add command requires role name")?;
-                global.allow(&MESSAGE_FORMATS)?;
+                global.printer.allow(&MESSAGE_FORMATS)?;
                 let text = format!("Role {name} created");
                 let answer = global.client()?.role_add(AuthRoleAddRequest { name }).await?;
                 AuthReply::done(text, &answer, answer.header)
             }
             RoleCommand::Delete { arguments } => {
                 let [role] = only(arguments, "role delete command requires role name")?;
-                global.allow(&MESSAGE_FORMATS)?;
+                global.printer.allow(&MESSAGE_FORMATS)?;
                 let text = format!("Role {role} deleted");
                 let answer = global.client()?.role_delete(AuthRoleDeleteRequest { role }).await?;
                 AuthReply::done(text, &answer, answer.header)
             }
             RoleCommand::Get { arguments } => {
                 let [name] = only(arguments, "role get command requires role name")?;
-                global.allow(&MESSAGE_FORMATS)?;
+                global.printer.allow(&MESSAGE_FORMATS)?;
                 let request = AuthRoleGetRequest { role: name.clone() };
                 reply(&name, &global.client()?.role_get(request).await?)
             }
@@ -111,7 +116,7 @@ impl Role {
                 if !arguments.is_empty() {
                     return Err(Failure::bad_args("role list command requires no arguments"));
                 }
-                global.allow(&MESSAGE_FORMATS)?;
+                global.printer.allow(&MESSAGE_FORMATS)?;
                 let answer = global.client()?.role_list(AuthRoleListRequest {}).await?;
                 let reply = AuthReply::listed(&answer.roles, &answer, answer.header);
                 reply.with_names("roles", &answer.roles)
@@ -123,13 +128,13 @@ impl Role {
                 revoke(global, &arguments, &keys).await?
             }
         };
-        Ok(Outcome::printed(Reply::Auth(reply).print(global)))
+        Ok(Outcome::printed(reply.print(global.printer)))
     }
 }
 
 impl Role {
     /// The change that the command would make.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let client = global.client()?;
         let permissions = async |role: &str| {
             let request = AuthRoleGetRequest { role: role.to_owned() };
@@ -178,7 +183,7 @@ impl Role {
 
 async fn grant(global: &Global, arguments: &[OsString], keys: &Keys) -> Result<AuthReply, Failure> {
     let request = granted(arguments, keys)?;
-    global.allow(&MESSAGE_FORMATS)?;
+    global.printer.allow(&MESSAGE_FORMATS)?;
     let updated = format!("Role {} updated", request.name);
     let answer = global.client()?.role_grant_permission(request).await?;
     Ok(AuthReply::done(updated, &answer, answer.header))
@@ -209,7 +214,7 @@ async fn revoke(
     keys: &Keys,
 ) -> Result<AuthReply, Failure> {
     let request = revoked(arguments, keys)?;
-    global.allow(&MESSAGE_FORMATS)?;
+    global.printer.allow(&MESSAGE_FORMATS)?;
     let what = described(&request.key, &request.range_end);
     let revoked = format!("Permission of {what} is revoked from role {}", request.role);
     let answer = global.client()?.role_revoke_permission(request).await?;

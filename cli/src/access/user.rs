@@ -8,14 +8,16 @@ use kvd_client::proto::etcdserverpb::{
 };
 use kvd_client::{Error, EtcdError};
 
+use super::reply::AuthReply;
 use super::role;
-use crate::command::no_dry_run;
+use crate::command::{DryRun, Needs, Run, no_dry_run};
 use crate::connect::password;
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{AuthReply, CHANGE_FORMATS, MESSAGE_FORMATS, Outcome, Reply};
+use crate::global::Global;
+use crate::output::terminal::inline;
+use crate::output::{CHANGE_FORMATS, Format, MESSAGE_FORMATS, Outcome};
 
-/// Command-line arguments.
+/// Manage users
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct User {
@@ -78,8 +80,12 @@ enum UserCommand {
     },
 }
 
-impl User {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for User {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> =
+        DryRun::Would(|it, global| Box::pin(async { it.preview(global).await.map(inline) }));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let reply = match self.command {
             UserCommand::Add { arguments, interactive, new_user_password, no_password } => {
                 let [argument] = only(arguments, "user add command requires user name")?;
@@ -91,7 +97,7 @@ impl User {
             }
             UserCommand::Delete { arguments } => {
                 let [name] = only(arguments, "user delete command requires user name")?;
-                global.allow(&MESSAGE_FORMATS)?;
+                global.printer.allow(&MESSAGE_FORMATS)?;
                 let request = AuthUserDeleteRequest { name: name.clone() };
                 let answer = global.client()?.user_delete(request).await?;
                 AuthReply::done(format!("User {name} deleted"), &answer, answer.header)
@@ -104,7 +110,7 @@ impl User {
                 if !arguments.is_empty() {
                     return Err(Failure::bad_args("user list command requires no arguments"));
                 }
-                global.allow(&CHANGE_FORMATS)?;
+                global.printer.allow(&CHANGE_FORMATS)?;
                 let answer = global.client()?.user_list(AuthUserListRequest {}).await?;
                 let reply = AuthReply::listed(&answer.users, &answer, answer.header);
                 reply.with_names("users", &answer.users)
@@ -116,13 +122,13 @@ impl User {
             UserCommand::GrantRole { arguments } => grant(global, arguments).await?,
             UserCommand::RevokeRole { arguments } => revoke(global, arguments).await?,
         };
-        Ok(Outcome::printed(Reply::Auth(reply).print(global)))
+        Ok(Outcome::printed(reply.print(global.printer)))
     }
 }
 
 impl User {
     /// The change that the command would make. No password is asked for.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let client = global.client()?;
         let roles = async |name: &str| {
             let request = AuthUserGetRequest { name: name.to_owned() };
@@ -198,7 +204,7 @@ async fn change_password(
     interactive: bool,
 ) -> Result<AuthReply, Failure> {
     let password = password::new(&name, interactive)?;
-    global.allow(&MESSAGE_FORMATS)?;
+    global.printer.allow(&MESSAGE_FORMATS)?;
     let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
     let answer = global.client()?.user_change_password(request).await?;
     Ok(AuthReply::done("Password updated", &answer, answer.header))
@@ -206,7 +212,7 @@ async fn change_password(
 
 async fn grant(global: &Global, arguments: Vec<String>) -> Result<AuthReply, Failure> {
     let [user, role] = only(arguments, "user grant command requires user name and role name")?;
-    global.allow(&MESSAGE_FORMATS)?;
+    global.printer.allow(&MESSAGE_FORMATS)?;
     let text = format!("Role {role} is granted to user {user}");
     let request = AuthUserGrantRoleRequest { user, role };
     let answer = global.client()?.user_grant_role(request).await?;
@@ -215,7 +221,7 @@ async fn grant(global: &Global, arguments: Vec<String>) -> Result<AuthReply, Fai
 
 async fn revoke(global: &Global, arguments: Vec<String>) -> Result<AuthReply, Failure> {
     let [name, role] = only(arguments, "user revoke-role requires user name and role name")?;
-    global.allow(&MESSAGE_FORMATS)?;
+    global.printer.allow(&MESSAGE_FORMATS)?;
     let text = format!("Role {role} is revoked from user {name}");
     let request = AuthUserRevokeRoleRequest { name, role };
     let answer = global.client()?.user_revoke_role(request).await?;
@@ -237,7 +243,7 @@ async fn add(
     password: String,
     no_password: bool,
 ) -> Result<AuthReply, Failure> {
-    global.allow(&MESSAGE_FORMATS)?;
+    global.printer.allow(&MESSAGE_FORMATS)?;
     let text = format!("User {name} created");
     let options = Some(UserAddOptions { no_password });
     let request = AuthUserAddRequest { name, password, options, ..Default::default() };
@@ -246,23 +252,23 @@ async fn add(
 }
 
 async fn get(global: &Global, name: String, detail: bool) -> Result<Outcome, Failure> {
-    global.allow(&CHANGE_FORMATS)?;
+    global.printer.allow(&CHANGE_FORMATS)?;
     let client = global.client()?;
     let answer = client.user_get(AuthUserGetRequest { name: name.clone() }).await?;
     let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-    let detail = detail && global.format == Format::Simple;
+    let detail = detail && global.printer.format == Format::Simple;
     let mut lines = vec![format!("User: {name}")];
     if !detail {
         lines.push(format!("Roles:{roles}"));
     }
     let reply =
         AuthReply::listed(&lines, &answer, answer.header).with_names("roles", &answer.roles);
-    let mut printed = Reply::Auth(reply).print(global);
+    let mut printed = reply.print(global.printer);
     if detail {
         for role in &answer.roles {
             let found = client.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
             printed.push(b'\n');
-            printed.extend(Reply::Auth(role::reply(role, &found)).print(global));
+            printed.extend(role::reply(role, &found).print(global.printer));
         }
     }
     Ok(Outcome::printed(printed))

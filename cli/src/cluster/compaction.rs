@@ -4,13 +4,13 @@ use clap::Args;
 use kvd_client::proto::etcdserverpb::{CompactionRequest, RangeRequest};
 use kvd_client::{Error, EtcdError};
 
-use crate::command::number;
+use crate::command::{DryRun, Needs, Run, number};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Outcome;
 use crate::output::progress::Progress;
 
-/// Command-line arguments.
+/// Discard history before a revision
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -24,17 +24,22 @@ pub(crate) struct Compaction {
     physical: bool,
 }
 
-impl Compaction {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Compaction {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let revision = self.revision()?;
         let request = CompactionRequest { revision, physical: self.physical };
-        let _progress = Progress::new("compacting");
+        let _progress = Progress::new(global.called, "compacting");
         global.writer().await?.compact(request).await?;
         Ok(Outcome::printed(format!("compacted revision {revision}\n")))
     }
+}
 
+impl Compaction {
     /// The history that would be discarded. Reading at the revision fails for the same reasons as the compaction.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let revision = self.revision()?;
         if revision <= 0 {
             return Err(Error::Etcd(EtcdError::Compacted).into());
@@ -50,6 +55,6 @@ impl Compaction {
         let [revision] = self.arguments.as_slice() else {
             return Err(Failure::bad_args("compaction command needs 1 argument"));
         };
-        number::decimal(revision).map_err(Failure::error)
+        number::decimal(revision)
     }
 }

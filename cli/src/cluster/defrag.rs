@@ -6,15 +6,16 @@ use std::time::Instant;
 
 use clap::Args;
 
-use crate::compat::name::{self, Name};
+use crate::command::{DryRun, Needs, Run};
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::inspect::endpoint;
 use crate::output::progress::Progress;
 use crate::output::terminal::inline;
 use crate::output::{self, Outcome};
+use crate::system::is_of_kvd;
 
-/// Command-line arguments.
+/// Release unused disk space
 #[derive(Args)]
 pub(crate) struct Defrag {
     /// Defragment all members of the cluster
@@ -28,33 +29,22 @@ pub(crate) struct Defrag {
     ignored: Vec<OsString>,
 }
 
-impl Defrag {
-    /// The space that each member would release.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
-        let client = global.client()?;
-        let mut change = "defragment these members, one after the other:".to_owned();
-        for endpoint in endpoint::asked(global, &client, self.cluster).await? {
-            let status = client.status(&endpoint).await?;
-            let (used, total) = (status.db_size_in_use, status.db_size);
-            let (free, total) = (output::size(total.saturating_sub(used)), output::size(total));
-            let endpoint = inline(endpoint);
-            change.push_str(&format!("\n  {endpoint}: about {free} of {total} are unused"));
-        }
-        Ok(change)
-    }
+impl Run for Defrag {
+    const NEEDS: Needs = Needs::Endpoints;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
 
     /// If one member fails, the others are still defragmented.
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         if let Some(folder) = &self.data_dir {
             return stopped(folder);
         }
-        if name::called() == Name::Etcdutl {
+        if global.called == Name::Etcdutl {
             return Err(Failure::error("required flag(s) \"data-dir\" not set"));
         }
         let client = global.client()?;
         let mut outcome = Outcome::printed("");
-        let progress = Progress::new("defragmenting");
-        for endpoint in endpoint::asked(global, &client, self.cluster).await? {
+        let progress = Progress::new(global.called, "defragmenting");
+        for endpoint in global.endpoints(&client, self.cluster).await? {
             progress.says(&format!("defragmenting {endpoint}"));
             let start = Instant::now();
             let answer = client.defragment(&endpoint).await;
@@ -64,9 +54,7 @@ impl Defrag {
                     let endpoint = inline(endpoint);
                     let line =
                         format!("Finished defragmenting etcd member[{endpoint}]. took {took:?}\n");
-                    if let std::ops::ControlFlow::Break(end) = output::now(line.as_bytes())? {
-                        return Ok(end);
-                    }
+                    output::now(global.called, line.as_bytes())?;
                 }
                 Err(error) => {
                     let failure = Failure::from(error);
@@ -80,6 +68,22 @@ impl Defrag {
             }
         }
         Ok(outcome)
+    }
+}
+
+impl Defrag {
+    /// The space that each member would release.
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
+        let client = global.client()?;
+        let mut change = "defragment these members, one after the other:".to_owned();
+        for endpoint in global.endpoints(&client, self.cluster).await? {
+            let status = client.status(&endpoint).await?;
+            let (used, total) = (status.db_size_in_use, status.db_size);
+            let (free, total) = (output::size(total.saturating_sub(used)), output::size(total));
+            let endpoint = inline(endpoint);
+            change.push_str(&format!("\n  {endpoint}: about {free} of {total} are unused"));
+        }
+        Ok(change)
     }
 }
 
@@ -101,9 +105,4 @@ fn stopped(folder: &Path) -> Result<Outcome, Failure> {
         Ok(_) => Err(failed("it belongs to etcd: use the etcdutl of that etcd".to_owned())),
         Err(error) => Err(failed(format!("{}: {error}", database.display()))),
     }
-}
-
-/// Whether a data directory belongs to kvd, and not to etcd.
-pub(crate) fn is_of_kvd(folder: &Path) -> bool {
-    folder.join("member/FORMAT").is_file()
 }

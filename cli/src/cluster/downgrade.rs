@@ -3,16 +3,20 @@
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
-use kvd_client::proto::etcdserverpb::DowngradeRequest;
 use kvd_client::proto::etcdserverpb::downgrade_request::DowngradeAction;
+use kvd_client::proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use kvd_client::{Error, EtcdError};
+use prost::Message as _;
+use serde_json::json;
 
-use crate::command::no_dry_run;
+use crate::command::{DryRun, Needs, Run, no_dry_run};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{CHANGE_FORMATS, Outcome, Reply};
+use crate::output::json::Object;
+use crate::output::terminal::inline;
+use crate::output::{CHANGE_FORMATS, Format, Outcome, REFUSED, line, own_json};
 
-/// Command-line arguments.
+/// Prepare a downgrade to an older version
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct Downgrade {
@@ -41,9 +45,39 @@ enum DowngradeCommand {
     },
 }
 
+impl Run for Downgrade {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        let (action, name, version) = match &self.command {
+            DowngradeCommand::Validate { arguments } => {
+                (DowngradeAction::Validate, "validate", target(arguments)?)
+            }
+            DowngradeCommand::Enable { arguments } => {
+                (DowngradeAction::Enable, "enable", target(arguments)?)
+            }
+            DowngradeCommand::Cancel { .. } => (DowngradeAction::Cancel, "cancel", String::new()),
+        };
+        global.printer.allow(&CHANGE_FORMATS)?;
+        let request = DowngradeRequest { action: action.into(), version };
+        let response = global.client()?.downgrade(request).await?;
+        let DowngradeResponse { header, version } = &response;
+        Ok(Outcome::printed(match global.printer.format {
+            Format::Simple => {
+                line(format!("Downgrade {name} success, cluster version {}", inline(version)))
+            }
+            Format::Json => Object::response(*header).text("version", version).line(),
+            Format::Own => own_json::response(*header, json!({ "version": version })),
+            Format::Protobuf => response.encode_to_vec(),
+            Format::Fields | Format::Table => REFUSED,
+        }))
+    }
+}
+
 impl Downgrade {
     /// The change that the command would make. The servers check the version without a change.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let client = global.client()?;
         match &self.command {
             DowngradeCommand::Validate { .. } => Err(no_dry_run()),
@@ -65,22 +99,6 @@ impl Downgrade {
                 }
             }
         }
-    }
-
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        let (action, name, version) = match &self.command {
-            DowngradeCommand::Validate { arguments } => {
-                (DowngradeAction::Validate, "validate", target(arguments)?)
-            }
-            DowngradeCommand::Enable { arguments } => {
-                (DowngradeAction::Enable, "enable", target(arguments)?)
-            }
-            DowngradeCommand::Cancel { .. } => (DowngradeAction::Cancel, "cancel", String::new()),
-        };
-        global.allow(&CHANGE_FORMATS)?;
-        let request = DowngradeRequest { action: action.into(), version };
-        let response = global.client()?.downgrade(request).await?;
-        Ok(Outcome::printed(Reply::Downgrade { action: name, response }.print(global)))
     }
 }
 

@@ -1,6 +1,7 @@
 //! `member`: lists and changes the membership like etcdctl, and adds or replaces a member with one command.
 
 mod join;
+mod print;
 mod token;
 
 use std::ffi::OsString;
@@ -14,12 +15,13 @@ use kvd_client::{Error, EtcdError};
 
 use self::join::{Join, Replace};
 use self::token::Token;
-use crate::command::{no_dry_run, number};
+use crate::command::{DryRun, Needs, Run, no_dry_run, number};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{ALL_FORMATS, CHANGE_FORMATS, Outcome, Reply, shell};
+use crate::output::terminal::inline;
+use crate::output::{ALL_FORMATS, CHANGE_FORMATS, Outcome, shell};
 
-/// Command-line arguments.
+/// List and change the members of the cluster
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 #[command(after_help = "\
@@ -82,38 +84,41 @@ enum MemberCommand {
     Replace(Replace),
 }
 
-impl Member {
-    /// Whether the command only reads from the cluster.
-    pub(crate) fn is_asking(&self) -> bool {
-        let does_more = matches!(
-            self.command,
-            MemberCommand::Token(_) | MemberCommand::Join(_) | MemberCommand::Replace(_)
-        );
-        !does_more
-    }
+impl Run for Member {
+    // `join` and `replace` use the endpoints of their token, so each subcommand asks for a diagnosis by itself.
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| {
+        Box::pin(async { global.explained(it.preview(global)).await.map(inline) })
+    });
 
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        let reply = match self.command {
-            MemberCommand::List { consistency, ignored: _ } => list(global, &consistency).await?,
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        let printed = match self.command {
+            MemberCommand::List { consistency, ignored: _ } => {
+                global.explained(list(global, &consistency)).await
+            }
             MemberCommand::Add { arguments, peer_urls, learner } => {
-                add(global, &arguments, peer_urls, learner).await?
+                global.explained(add(global, &arguments, peer_urls, learner)).await
             }
-            MemberCommand::Remove { arguments } => remove(global, &arguments).await?,
+            MemberCommand::Remove { arguments } => {
+                global.explained(remove(global, &arguments)).await
+            }
             MemberCommand::Update { arguments, peer_urls } => {
-                update(global, &arguments, &peer_urls).await?
+                global.explained(update(global, &arguments, &peer_urls)).await
             }
-            MemberCommand::Promote { arguments } => promote(global, &arguments).await?,
+            MemberCommand::Promote { arguments } => {
+                global.explained(promote(global, &arguments)).await
+            }
             MemberCommand::Token(token) => return token.run(global).await,
             MemberCommand::Join(join) => return join.run(global).await,
             MemberCommand::Replace(replace) => return replace.run(global).await,
         };
-        Ok(Outcome::printed(reply.print(global)))
+        printed.map(Outcome::printed)
     }
 }
 
 impl Member {
     /// The change that the command would make, and the members whose votes would decide then.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let client = global.client()?;
         let members = async || Ok::<_, Failure>(client.member_list().await?.members);
         match &self.command {
@@ -146,7 +151,10 @@ impl Member {
                 }
                 Ok(format!("promote member {}; {}", shown(learner), majority(voters(&members) + 1)))
             }
-            _ => Err(no_dry_run()),
+            MemberCommand::List { .. }
+            | MemberCommand::Token(_)
+            | MemberCommand::Join(_)
+            | MemberCommand::Replace(_) => Err(no_dry_run()),
         }
     }
 }
@@ -174,14 +182,15 @@ fn majority(voters: usize) -> String {
     }
 }
 
-async fn list(global: &Global, consistency: &str) -> Result<Reply, Failure> {
-    global.allow(&ALL_FORMATS)?;
+async fn list(global: &Global, consistency: &str) -> Result<Vec<u8>, Failure> {
+    global.printer.allow(&ALL_FORMATS)?;
     let client = global.client()?;
-    Ok(Reply::Members(match consistency {
+    let members = match consistency {
         "l" => client.member_list().await?,
         "s" => client.member_list_serializable().await?,
         other => return Err(Failure::bad_feature(format!("unknown consistency flag {other:?}"))),
-    }))
+    };
+    Ok(print::list(global.printer, &members))
 }
 
 async fn add(
@@ -189,13 +198,13 @@ async fn add(
     arguments: &[String],
     peer_urls: String,
     is_learner: bool,
-) -> Result<Reply, Failure> {
+) -> Result<Vec<u8>, Failure> {
     let name = new_name(arguments)?.clone();
     let peer_ur_ls = urls(&peer_urls)?;
-    global.allow(&CHANGE_FORMATS)?;
+    global.printer.allow(&CHANGE_FORMATS)?;
     let request = MemberAddRequest { peer_ur_ls, is_learner };
     let response = global.client()?.member_add(request).await?;
-    Ok(Reply::MemberAdd { response, name, peer_urls })
+    Ok(print::added(global.printer, &response, &name, &peer_urls))
 }
 
 fn new_name(arguments: &[String]) -> Result<&String, Failure> {
@@ -214,29 +223,33 @@ fn too_many(arguments: &[String]) -> String {
     format!("too many arguments{}", hints.collect::<String>())
 }
 
-async fn remove(global: &Global, arguments: &[String]) -> Result<Reply, Failure> {
+async fn remove(global: &Global, arguments: &[String]) -> Result<Vec<u8>, Failure> {
     let id = member(arguments)?;
-    global.allow(&CHANGE_FORMATS)?;
+    global.printer.allow(&CHANGE_FORMATS)?;
     let answer = global.client()?.member_remove(MemberRemoveRequest { id }).await?;
     let members = MemberListResponse { header: answer.header, members: answer.members };
-    Ok(Reply::MemberChange { id, change: "removed from", members })
+    Ok(print::changed(global.printer, id, "removed from", &members))
 }
 
-async fn update(global: &Global, arguments: &[String], peer_urls: &str) -> Result<Reply, Failure> {
+async fn update(
+    global: &Global,
+    arguments: &[String],
+    peer_urls: &str,
+) -> Result<Vec<u8>, Failure> {
     let id = member(arguments)?;
     let peer_ur_ls = urls(peer_urls)?;
-    global.allow(&CHANGE_FORMATS)?;
+    global.printer.allow(&CHANGE_FORMATS)?;
     let answer = global.client()?.member_update(MemberUpdateRequest { id, peer_ur_ls }).await?;
     let members = MemberListResponse { header: answer.header, members: answer.members };
-    Ok(Reply::MemberChange { id, change: "updated in", members })
+    Ok(print::changed(global.printer, id, "updated in", &members))
 }
 
-async fn promote(global: &Global, arguments: &[String]) -> Result<Reply, Failure> {
+async fn promote(global: &Global, arguments: &[String]) -> Result<Vec<u8>, Failure> {
     let id = member(arguments)?;
-    global.allow(&CHANGE_FORMATS)?;
+    global.printer.allow(&CHANGE_FORMATS)?;
     let answer = global.client()?.member_promote(MemberPromoteRequest { id }).await?;
     let members = MemberListResponse { header: answer.header, members: answer.members };
-    Ok(Reply::MemberChange { id, change: "promoted in", members })
+    Ok(print::changed(global.printer, id, "promoted in", &members))
 }
 
 fn urls(list: &str) -> Result<Vec<String>, Failure> {

@@ -1,9 +1,24 @@
 //! Commands that change the membership of a cluster and maintain its members.
 
-pub(crate) mod alarm;
-pub(crate) mod compaction;
-pub(crate) mod defrag;
-pub(crate) mod downgrade;
-pub(crate) mod member;
-pub(crate) mod move_leader;
-pub(crate) mod restart;
+mod alarm;
+mod compaction;
+mod defrag;
+mod downgrade;
+mod member;
+mod move_leader;
+mod restart;
+
+use crate::command::{Entry, Family};
+
+pub(crate) const FAMILY: Family = Family {
+    subject: "members and maintenance",
+    commands: &[
+        Entry::new::<member::Member>("member"),
+        Entry::new::<restart::Cluster>("cluster"),
+        Entry::new::<move_leader::MoveLeader>("move-leader"),
+        Entry::new::<alarm::Alarm>("alarm"),
+        Entry::new::<compaction::Compaction>("compaction"),
+        Entry::new::<defrag::Defrag>("defrag"),
+        Entry::new::<downgrade::Downgrade>("downgrade"),
+    ],
+};

@@ -5,13 +5,18 @@ use std::time::Instant;
 use clap::Args;
 use kvd_client::proto::etcdserverpb::{Member, MoveLeaderRequest};
 use kvd_client::{Client, Error, EtcdError};
+use prost::Message as _;
+use serde_json::json;
 
-use crate::command::number;
+use crate::command::{DryRun, Needs, Run, number};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{CHANGE_FORMATS, Outcome, Reply};
+use crate::output::json::Object;
+use crate::output::own_json::{self, id};
+use crate::output::terminal::inline;
+use crate::output::{CHANGE_FORMATS, Format, Outcome, REFUSED, line};
 
-/// Command-line arguments.
+/// Transfer leadership to another member
 #[derive(Args)]
 pub(crate) struct MoveLeader {
     /// ID of the new leader in hexadecimal
@@ -19,9 +24,42 @@ pub(crate) struct MoveLeader {
     arguments: Vec<String>,
 }
 
+impl Run for MoveLeader {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> =
+        DryRun::Would(|it, global| Box::pin(async { it.preview(global).await.map(inline) }));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        let to = self.target()?;
+        global.printer.allow(&CHANGE_FORMATS)?;
+        let (client, begun) = (global.client()?, Instant::now());
+        let (from, mut leading) = leader(&client).await?;
+        let mut asked = from;
+        let response = loop {
+            let error = match leading.move_leader(MoveLeaderRequest { target_id: to }).await {
+                Ok(response) => break response,
+                Err(error) if begun.elapsed() < global.options.request_timeout => error,
+                Err(error) => return Err(error.into()),
+            };
+            // A third member may have won the election, and can pass leadership on.
+            let next = leader(&client).await.ok().filter(|(now, _)| *now != asked);
+            (asked, leading) = next.ok_or(error)?;
+        };
+        Ok(Outcome::printed(match global.printer.format {
+            Format::Simple => line(format!("Leadership transferred from {from:x} to {to:x}")),
+            Format::Json => Object::response(response.header).line(),
+            Format::Own => {
+                own_json::response(response.header, json!({ "from": id(from), "to": id(to) }))
+            }
+            Format::Protobuf => response.encode_to_vec(),
+            Format::Fields | Format::Table => REFUSED,
+        }))
+    }
+}
+
 impl MoveLeader {
     /// The members that would hand over and take over.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let (to, client) = (self.target()?, global.client()?);
         let members = client.member_list().await?.members;
         let name = |id: u64| members.iter().find(|member| member.id == id).map(|at| &at.name);
@@ -39,26 +77,7 @@ impl MoveLeader {
         let [target] = self.arguments.as_slice() else {
             return Err(Failure::bad_args("move-leader command needs 1 argument"));
         };
-        number::member(target).map_err(Failure::bad_args)
-    }
-
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        let to = self.target()?;
-        global.allow(&CHANGE_FORMATS)?;
-        let (client, begun) = (global.client()?, Instant::now());
-        let (from, mut leading) = leader(&client).await?;
-        let mut asked = from;
-        let response = loop {
-            let error = match leading.move_leader(MoveLeaderRequest { target_id: to }).await {
-                Ok(response) => break response,
-                Err(error) if begun.elapsed() < global.options.request_timeout => error,
-                Err(error) => return Err(error.into()),
-            };
-            // A third member may have won the election, and can pass leadership on.
-            let next = leader(&client).await.ok().filter(|(now, _)| *now != asked);
-            (asked, leading) = next.ok_or(error)?;
-        };
-        Ok(Outcome::printed(Reply::Leader { from, to, response }.print(global)))
+        number::member(target).map_err(Failure::into_bad_args)
     }
 }
 

@@ -4,13 +4,15 @@ use std::ffi::OsString;
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
 
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global, bounded};
+use crate::global::{Global, bounded};
 use crate::output::progress::note;
-use crate::output::{Outcome, terminal};
+use crate::output::{Format, Outcome, terminal};
 use crate::survey::{Reader, Row, State, View, name};
 
 /// Log entries that a member may lack when the next one stops. It gets them within a moment.
@@ -18,7 +20,7 @@ const BEHIND_MAX: u64 = 1000;
 /// Pause between two checks.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Command-line arguments.
+/// Restart all members while clients are served
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct Cluster {
@@ -51,8 +53,11 @@ struct RollingRestart {
     command: Vec<OsString>,
 }
 
-impl Cluster {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Cluster {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         match self.command {
             ClusterCommand::RollingRestart(restart) => restart.run(global).await,
         }
@@ -61,7 +66,7 @@ impl Cluster {
 
 impl RollingRestart {
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple])?;
+        global.printer.allow(&[Format::Simple])?;
         let patience = bounded(&self.patience)?;
         let mut reader = Reader::new(global)?;
         let view = View::new(None, &reader.read().await);
@@ -77,8 +82,8 @@ impl RollingRestart {
         }
         for (at, member) in members.iter().enumerate() {
             let name = name(member);
-            let failed = |reason: String| {
-                let reason = terminal::key(reason.as_bytes());
+            let failed = |reason: anyhow::Error| {
+                let reason = terminal::key(format!("{reason:#}").as_bytes());
                 Failure::error(format!("{name}: {reason}; {at} members were restarted before it"))
             };
             note(&format!("restarting {name}"));
@@ -88,7 +93,7 @@ impl RollingRestart {
         Ok(Outcome::printed(format!("{} members were restarted\n", members.len())))
     }
 
-    async fn restart(&self, member: &Row) -> Result<(), String> {
+    async fn restart(&self, member: &Row) -> anyhow::Result<()> {
         let Some((program, arguments)) = self.command.split_first() else { return Ok(()) };
         let mut command = Command::new(program);
         command.args(arguments);
@@ -96,15 +101,15 @@ impl RollingRestart {
         // ssh takes addresses of IPv6 without brackets.
         command.env("KVD_MEMBER_HOST", &member.host);
         command.env("KVD_MEMBER_ID", format!("{:x}", member.id));
-        let ended = tokio::task::spawn_blocking(move || command.status()).await;
-        let status = ended.map_err(|error| error.to_string())?;
-        let status = status.map_err(|error| format!("{}: {error}", program.to_string_lossy()))?;
-        if status.success() { Ok(()) } else { Err(format!("the command failed: {status}")) }
+        let status = tokio::task::spawn_blocking(move || command.status()).await?;
+        let status = status.with_context(|| program.display().to_string())?;
+        ensure!(status.success(), "the command failed: {status}");
+        Ok(())
     }
 }
 
 /// Waits until a member has started again, and the cluster can miss the next one.
-async fn returned(reader: &mut Reader<'_>, member: &Row, patience: Duration) -> Result<(), String> {
+async fn returned(reader: &mut Reader<'_>, member: &Row, patience: Duration) -> anyhow::Result<()> {
     let started = member.state.as_ref().ok().and_then(|state| state.started);
     let deadline = Instant::now() + patience;
     loop {
@@ -122,7 +127,7 @@ async fn returned(reader: &mut Reader<'_>, member: &Row, patience: Duration) -> 
         };
         match obstacle {
             None => return Ok(()),
-            Some(obstacle) if Instant::now() >= deadline => return Err(obstacle),
+            Some(obstacle) if Instant::now() >= deadline => bail!(obstacle),
             Some(_) => sleep(LOOK).await,
         }
     }

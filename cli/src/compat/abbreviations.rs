@@ -9,13 +9,11 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Command, Error};
 
+use super::name::ETCDCTL_COMMANDS;
+
 /// The commands of etcdctl 3.5 to 3.7, by family; the first family has no name.
 const ETCDCTL: &[(&str, &str)] = &[
-    (
-        "",
-        "alarm auth check compaction completion defrag del downgrade elect endpoint get help lease lock make-mirror \
-         member move-leader options put role snapshot txn user version watch",
-    ),
+    ("", ETCDCTL_COMMANDS),
     ("alarm", "disarm list"),
     ("auth", "disable enable status"),
     ("downgrade", "cancel enable validate"),
@@ -118,10 +116,9 @@ fn is_command(parent: &Command, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
-    use crate::CommandLine;
+    use crate::compat::name::Name;
+    use crate::program::syntax;
 
     /// The shortest abbreviations that etcdctl 3.5.16 and 3.6 accept for commands that both tools have.
     const SHORTEST: &[(&str, &str)] = &[
@@ -138,7 +135,7 @@ mod tests {
     ];
 
     fn family(name: &str) -> Command {
-        let program = accept(CommandLine::command());
+        let program = syntax(Name::Kvctl);
         if name.is_empty() { program } else { program.find_subcommand(name).unwrap().clone() }
     }
 
@@ -173,7 +170,7 @@ mod tests {
     #[test]
     fn no_typo_suggests_destruction() {
         let suggested = |words: &[&str]| {
-            let mut program = accept(CommandLine::command());
+            let mut program = syntax(Name::Kvctl);
             let words = [&["kvctl"], words].concat();
             let error = program.try_get_matches_from_mut(words).unwrap_err();
             suggest_harmless(error, &program).to_string()

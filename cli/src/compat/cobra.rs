@@ -6,24 +6,22 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::name::{self, Name};
-use crate::failure::Failure;
+use super::name::Name;
 
 /// The error for a command that the tool does not have.
-pub(crate) fn unknown_command(command: &str, called: Name) -> Failure {
-    Failure::error(format!("unknown command {command:?} for {:?}", called.text()))
+pub(crate) fn unknown_command(command: &str, called: Name) -> String {
+    format!("unknown command {command:?} for {:?}", called.text())
 }
 
 /// The first command of a line that asks for help, if the tool does not have it.
-pub(crate) fn stranger(arguments: &[OsString], called: Name) -> Option<String> {
-    let known = called.commands()?;
+pub(crate) fn stranger(arguments: &[OsString], called: Name, syntax: &Command) -> Option<String> {
     let first = arguments.get(1)?.to_str()?;
-    let is_command = crate::syntax().find_subcommand(first).is_some();
-    (is_command && !known.contains(&first)).then(|| first.to_owned())
+    let is_command = syntax.find_subcommand(first).is_some();
+    (is_command && !called.has(first)).then(|| first.to_owned())
 }
 
-/// The error for arguments that clap has refused.
-pub(crate) fn explain(error: &clap::Error, arguments: &[OsString], called: Name) -> Failure {
+/// The error for arguments that clap has refused; `None` if etcd's tools have no such error.
+pub(crate) fn explain(error: &clap::Error, arguments: &[OsString], called: Name) -> Option<String> {
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.as_str(),
         _ => "",
@@ -33,7 +31,7 @@ pub(crate) fn explain(error: &clap::Error, arguments: &[OsString], called: Name)
     let value = context(ContextKind::InvalidValue);
     let text = match error.kind() {
         ErrorKind::InvalidSubcommand => {
-            return unknown_command(context(ContextKind::InvalidSubcommand), called);
+            unknown_command(context(ContextKind::InvalidSubcommand), called)
         }
         ErrorKind::UnknownArgument => match flag.strip_prefix('-') {
             Some(letter) if !letter.starts_with('-') => {
@@ -57,23 +55,19 @@ pub(crate) fn explain(error: &clap::Error, arguments: &[OsString], called: Name)
                 fault(error)
             )
         }
-        _ => return Failure::from_syntax(error),
+        _ => return None,
     };
-    Failure::error(text)
+    Some(text)
 }
 
-/// The error for a flag of every command whose value is wrong. kvctl's own error does not name the flag.
-pub(crate) fn of_flag(variable: &str, value: &str, failure: Failure) -> Failure {
-    if !name::is_etcds() {
-        return failure;
-    }
+/// The error for a global flag with an invalid duration. kvctl's own error, `reason`, does not name the flag.
+pub(crate) fn of_duration(variable: &str, value: &str, reason: String) -> String {
     let flag = variable.to_ascii_lowercase().replace('_', "-");
     let reason = match value.parse::<f64>() {
         Ok(_) => format!("time: missing unit in duration {value:?}"),
-        Err(_) => failure.text.clone(),
+        Err(_) => reason,
     };
-    let text = format!("invalid argument {value:?} for \"--{flag}\" flag: {reason}");
-    Failure { text, ..failure }
+    format!("invalid argument {value:?} for \"--{flag}\" flag: {reason}")
 }
 
 /// Whether the words before an unknown one name a family of commands. Its help is then the answer, and no error.
@@ -122,8 +116,9 @@ mod tests {
     fn told(line: &str) -> String {
         let arguments: Vec<OsString> =
             ["etcdctl"].into_iter().chain(line.split(' ')).map(Into::into).collect();
-        let error = crate::syntax().try_get_matches_from(&arguments).expect_err(line);
-        explain(&error, &arguments, Name::Etcdctl).text
+        let error =
+            crate::program::syntax(Name::Etcdctl).try_get_matches_from(&arguments).expect_err(line);
+        explain(&error, &arguments, Name::Etcdctl).unwrap()
     }
 
     #[test]

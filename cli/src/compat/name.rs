@@ -1,6 +1,15 @@
 //! The name by which the program was called. If it is the name of one of etcd's tools, etcd's defaults apply.
+//!
+//! `main` finds the name once, and passes it on.
 
+use std::ffi::OsStr;
 use std::path::Path;
+
+/// The commands of etcdctl 3.5 to 3.7.
+pub(super) const ETCDCTL_COMMANDS: &str = "alarm auth check compaction completion defrag del downgrade elect endpoint \
+    get help lease lock make-mirror member move-leader options put role snapshot txn user version watch";
+
+const ETCDUTL_COMMANDS: &str = "completion defrag hashkv migrate snapshot version";
 
 /// The names under which the program behaves like another one, or like itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +20,13 @@ pub(crate) enum Name {
 }
 
 impl Name {
+    /// The name in the first word of a command line.
+    pub(crate) fn of(program: &OsStr) -> Self {
+        let name = Path::new(program).file_name().unwrap_or_default();
+        let etcds = [Self::Etcdctl, Self::Etcdutl];
+        etcds.into_iter().find(|etcds| name == etcds.text()).unwrap_or(Self::Kvctl)
+    }
+
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Kvctl => "kvctl",
@@ -19,52 +35,18 @@ impl Name {
         }
     }
 
-    /// The commands of etcd's tool with this name; `None` if all commands are there.
-    pub(crate) fn commands(self) -> Option<&'static [&'static str]> {
-        match self {
-            Self::Kvctl => None,
-            Self::Etcdctl => Some(&[
-                "alarm",
-                "auth",
-                "check",
-                "compaction",
-                "completion",
-                "defrag",
-                "del",
-                "downgrade",
-                "elect",
-                "endpoint",
-                "get",
-                "lease",
-                "lock",
-                "make-mirror",
-                "member",
-                "move-leader",
-                "options",
-                "put",
-                "role",
-                "snapshot",
-                "txn",
-                "user",
-                "version",
-                "watch",
-            ]),
-            Self::Etcdutl => {
-                Some(&["completion", "defrag", "hashkv", "migrate", "snapshot", "version"])
-            }
-        }
+    /// Whether it is `etcdctl` or `etcdutl`. The output then follows etcd 3.6, and otherwise 3.5.
+    pub(crate) fn is_etcds(self) -> bool {
+        self != Self::Kvctl
     }
-}
 
-/// The name in the first word of the command line.
-pub(crate) fn called() -> Name {
-    let called = std::env::args_os().next().unwrap_or_default();
-    let name = Path::new(&called).file_name().unwrap_or_default();
-    let etcds = [Name::Etcdctl, Name::Etcdutl];
-    etcds.into_iter().find(|etcds| name == etcds.text()).unwrap_or(Name::Kvctl)
-}
-
-/// Whether it was called `etcdctl` or `etcdutl`. The output then follows etcd 3.6, and otherwise 3.5.
-pub(crate) fn is_etcds() -> bool {
-    called() != Name::Kvctl
+    /// Whether the program offers one of kvctl's commands under this name.
+    pub(crate) fn has(self, command: &str) -> bool {
+        let commands = match self {
+            Self::Kvctl => return true,
+            Self::Etcdctl => ETCDCTL_COMMANDS,
+            Self::Etcdutl => ETCDUTL_COMMANDS,
+        };
+        commands.split(' ').any(|known| known == command)
+    }
 }

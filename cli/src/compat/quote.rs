@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+
 /// Quotes the bytes, with escapes for characters that are not printable.
 pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
@@ -17,6 +19,22 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
     quoted
 }
 
+/// Escapes characters that cannot be printed, except those in `kept`. Quotes and backslashes stay as they are.
+pub(crate) fn escape(bytes: &[u8], kept: &[char]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if matches!(character, '"' | '\\') || kept.contains(&character) {
+                text.push(character);
+            } else {
+                push_quoted(&mut text, character);
+            }
+        }
+        chunk.invalid().iter().for_each(|byte| push_hex(&mut text, *byte));
+    }
+    text
+}
+
 /// Every byte as `\xNN`: etcdctl's `--hex`.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     let mut hex = String::with_capacity(4 * bytes.len());
@@ -28,18 +46,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 
 /// Base64 with padding, as JSON carries bytes.
 pub(crate) fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(group.get(at).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for digit in 0..4 {
-            let shown = digit <= group.len();
-            let value = (bits >> (18 - 6 * digit) & 0x3f) as usize;
-            text.push(if shown { char::from(DIGITS[value]) } else { '=' });
-        }
-    }
-    text
+    BASE64_STANDARD.encode(bytes)
 }
 
 /// Resolves the escapes of a string between double quotes. `None` if an escape is unknown.
@@ -103,7 +110,7 @@ fn unquote_number<'a>(escape: u8, rest: &'a [u8], bytes: &mut Vec<u8>) -> Option
 }
 
 /// Adds a character as [`quote`] writes it.
-pub(crate) fn push_quoted(quoted: &mut String, character: char) {
+fn push_quoted(quoted: &mut String, character: char) {
     match character {
         '"' => quoted.push_str("\\\""),
         '\\' => quoted.push_str("\\\\"),
@@ -137,7 +144,7 @@ pub(crate) fn is_printable(character: char) -> bool {
 }
 
 /// Adds a byte as `\xNN`.
-pub(crate) fn push_hex(text: &mut String, byte: u8) {
+fn push_hex(text: &mut String, byte: u8) {
     write!(text, "\\x{byte:02x}").expect("writing to a string does not fail");
 }
 

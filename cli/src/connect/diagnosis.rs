@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 use super::address;
 use super::encryption::{Encryption, encrypt};
 use crate::failure::Failure;
-use crate::global::Global;
 use crate::output::progress;
 
 /// Commands that finish within this time need no diagnosis.
@@ -120,41 +119,44 @@ impl Hopeless {
     }
 }
 
-/// Runs a part of a command, and ends it early if no endpoint will ever answer.
-pub(crate) async fn explained<T>(
-    global: &Global,
-    part: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    tokio::select! {
-        result = part => result,
-        failure = hopeless(global) => Err(failure),
+/// Prints why endpoints do not answer. Never returns, so it can wait beside a command with any result.
+pub(crate) async fn annotate<T>(endpoints: &[String], encryption: &Encryption) -> T {
+    sleep(PATIENCE).await;
+    let examined = endpoints.iter().map(|endpoint| examine(endpoint, encryption));
+    for (endpoint, reason) in endpoints.iter().zip(join_all(examined).await) {
+        if let Some(reason) = reason {
+            progress::note(&format!("{endpoint}: {}", reason.advice()));
+        }
     }
+    pending().await
 }
 
-/// Runs a command that reports each endpoint by itself. Meanwhile, prints why endpoints do not answer.
-pub(crate) async fn annotated<T>(global: &Global, command: impl Future<Output = T>) -> T {
-    let annotate = async {
-        sleep(PATIENCE).await;
-        let endpoints = &global.options.endpoints;
-        let examined = endpoints.iter().map(|endpoint| examine(endpoint, &global.encryption));
-        for (endpoint, reason) in endpoints.iter().zip(join_all(examined).await) {
-            if let Some(reason) = reason {
-                progress::note(&format!("{endpoint}: {}", reason.advice()));
-            }
-        }
-        pending().await
+/// Whether the TLS handshake with an endpoint fails because one end refuses the other's certificate.
+pub(crate) async fn refuses_certificate(endpoint: &str, encryption: &Encryption) -> bool {
+    use Cause::{
+        BadCertificate, Expired, NoCertificate, NotYetValid, RefusedByOther, Revoked,
+        UnknownAuthority, WrongName,
     };
-    tokio::select! {
-        result = command => result,
-        result = annotate => result,
-    }
+    let Some(Hopeless::Refused(refusal)) = examine(endpoint, encryption).await else {
+        return false;
+    };
+    [
+        Expired,
+        NotYetValid,
+        UnknownAuthority,
+        WrongName,
+        Revoked,
+        NoCertificate,
+        BadCertificate,
+        RefusedByOther,
+    ]
+    .contains(&refusal.cause)
 }
 
 /// Prints why no endpoint answers yet. Returns only if none of them ever will.
-async fn hopeless(global: &Global) -> Failure {
+pub(crate) async fn hopeless(endpoints: &[String], encryption: &Encryption) -> Failure {
     sleep(PATIENCE).await;
-    let endpoints = &global.options.endpoints;
-    let examine_all = async || examine_all(endpoints, &global.encryption).await;
+    let examine_all = async || examine_all(endpoints, encryption).await;
     let Some(mut reasons) = examine_all().await else { return pending().await };
     if reasons.iter().any(Hopeless::may_pass) {
         sleep(PAUSE).await;

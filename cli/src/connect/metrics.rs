@@ -15,7 +15,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tower::ServiceExt as _;
 
 use super::address;
-use crate::global::Global;
+use super::encryption::Encryption;
 
 /// More than any member answers.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -28,23 +28,23 @@ type Failed = Box<dyn Error + Send + Sync>;
 /// An encrypted connection speaks HTTP/2, so the client's own one is used. Without encryption, etcd's HTTP/2 is for gRPC
 /// alone, and the metrics need HTTP/1.1.
 pub(crate) async fn read(
-    global: &Global,
+    encryption: &Encryption,
     client: &Client,
     endpoint: &str,
 ) -> Result<String, Failed> {
-    get(global, client, endpoint, "/metrics").await
+    get(encryption, client, endpoint, "/metrics").await
 }
 
 /// The same for another route. If the response is no success, the error's text is its status.
 pub(crate) async fn get(
-    global: &Global,
+    encryption: &Encryption,
     client: &Client,
     endpoint: &str,
     route: &str,
 ) -> Result<String, Failed> {
     let (scheme, address, path) = address::parts(endpoint);
     let path = format!("{path}{route}");
-    if global.encryption.covers(endpoint) {
+    if encryption.covers(endpoint) {
         let request = Request::get(path).body(tonic::body::Body::empty())?;
         return text(client.channel().oneshot(request).await?).await;
     }

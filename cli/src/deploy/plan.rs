@@ -4,9 +4,10 @@ use clap::Args;
 use kvd_config::Topology;
 use serde_json::json;
 
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{Outcome, own_json};
+use crate::global::Global;
+use crate::output::{Format, Outcome, own_json};
 
 /// More servers than any cluster has; the answer for them would be of no use.
 const COUNT_MAX: i64 = 1000;
@@ -50,16 +51,21 @@ struct Design {
     workers: u32,
 }
 
-impl Plan {
-    pub(crate) fn run(&self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Own])?;
-        let is_own = global.format == Format::Own;
+impl Run for Plan {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Own])?;
+        let is_own = global.printer.format == Format::Own;
         let Some(design) = self.design()? else {
             return Ok(Outcome::printed(if is_own { sizes_as_json() } else { sizes() }));
         };
         Ok(Outcome::printed(if is_own { design.json() } else { design.text() }))
     }
+}
 
+impl Plan {
     /// The described cluster, if anything is described.
     fn design(&self) -> Result<Option<Design>, Failure> {
         let is_external = self.topology == Topology::External;

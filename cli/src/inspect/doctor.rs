@@ -11,11 +11,12 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
+use crate::command::{DryRun, Needs, Run};
 use crate::deploy::description::Description;
 use crate::failure::Failure;
-use crate::global::{Format, Global};
+use crate::global::Global;
 use crate::output::terminal::inline;
-use crate::output::{Outcome, own_json};
+use crate::output::{Format, Outcome, own_json};
 
 /// Find what endangers the cluster, and the command that helps
 ///
@@ -46,9 +47,12 @@ struct Finding {
     remedy: String,
 }
 
-impl Doctor {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Json])?;
+impl Run for Doctor {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Json])?;
         let cluster =
             (!self.files.is_empty()).then(|| Description::read(&self.files)).transpose()?;
         let mut findings = members::examine(global).await?;
@@ -57,7 +61,7 @@ impl Doctor {
         }
         findings.sort_by_key(|finding| !finding.is_problem);
         let problems = findings.iter().filter(|finding| finding.is_problem).count();
-        let printed = match global.format {
+        let printed = match global.printer.format {
             Format::Own | Format::Json => json(&findings),
             _ => text(&findings),
         };

@@ -1,5 +1,8 @@
 //! `endpoint`: asks members one by one. If a member does not answer, reports it and prints the others.
 
+mod print;
+mod progress;
+
 use std::ffi::OsString;
 use std::time::Instant;
 
@@ -8,15 +11,14 @@ use kvd_client::proto::etcdserverpb::AlarmType;
 use kvd_client::{Client, Error, EtcdError};
 use tokio::task::JoinSet;
 
-use crate::compat::name;
+use self::print::{EndpointHash, EndpointHealth, EndpointStatus};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global};
+use crate::global::Global;
 use crate::output::progress::Progress;
-use crate::output::{
-    EndpointHash, EndpointHealth, EndpointStatus, LIST_FORMATS, OWN_FORMATS, Outcome, Reply,
-};
+use crate::output::{Format, LIST_FORMATS, OWN_FORMATS, Outcome};
 
-/// Command-line arguments.
+/// Show the health and status of members
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 #[command(after_help = "\
@@ -56,46 +58,25 @@ enum EndpointCommand {
     },
 }
 
-impl Endpoint {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Endpoint {
+    const NEEDS: Needs = Needs::Endpoints;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         if let EndpointCommand::Status { progress: true, .. } = self.command {
-            global.allow(&OWN_FORMATS)?;
-            let progress = global.client()?.member_progress().await?;
-            return Ok(Outcome::printed(Reply::Progress(progress).print(global)));
+            global.printer.allow(&OWN_FORMATS)?;
+            let reply = global.client()?.member_progress().await?;
+            return Ok(Outcome::printed(progress::print(global.printer, &reply)));
         }
-        global.allow(&LIST_FORMATS)?;
+        global.printer.allow(&LIST_FORMATS)?;
         let client = global.client()?;
-        let endpoints = asked(global, &client, self.cluster).await?;
+        let endpoints = global.endpoints(&client, self.cluster).await?;
         match self.command {
             EndpointCommand::Health { .. } => health(global, &client, endpoints).await,
             EndpointCommand::Status { .. } => Ok(status(global, &client, endpoints).await),
             EndpointCommand::Hashkv { rev, .. } => Ok(hash(global, &client, endpoints, rev).await),
         }
     }
-}
-
-/// The given endpoints, or those of all members.
-pub(crate) async fn asked(
-    global: &Global,
-    client: &Client,
-    cluster: bool,
-) -> Result<Vec<String>, Failure> {
-    if !cluster {
-        return Ok(global.options.endpoints.clone());
-    }
-    if global.member.is_some() {
-        return Err(Failure::bad_args("--member and --cluster exclude each other"));
-    }
-    let members = client.member_list().await.map_err(|error| {
-        let mut failure = Failure::from(error);
-        if name::is_etcds() {
-            let context = "failed to fetch endpoints from etcd cluster member list";
-            failure.text = format!("{context}: {}", failure.text);
-        }
-        failure
-    });
-    let members = members?.members;
-    Ok(members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
 async fn status(global: &Global, client: &Client, endpoints: Vec<String>) -> Outcome {
@@ -112,12 +93,12 @@ async fn status(global: &Global, client: &Client, endpoints: Vec<String>) -> Out
             }
         }
     }
-    Outcome { stdout: Reply::Statuses(answers).print(global), stderr, code }
+    Outcome { stdout: print::statuses(global.printer, &answers), stderr, code }
 }
 
 async fn hash(global: &Global, client: &Client, endpoints: Vec<String>, rev: i64) -> Outcome {
     let (mut answers, mut stderr, mut failed) = (Vec::new(), Vec::new(), None);
-    let progress = Progress::new("hashing the history");
+    let progress = Progress::new(global.called, "hashing the history");
     for endpoint in endpoints {
         progress.says(&format!("hashing the history of {endpoint}"));
         match client.hash_kv(&endpoint, rev).await {
@@ -131,7 +112,7 @@ async fn hash(global: &Global, client: &Client, endpoints: Vec<String>, rev: i64
             }
         }
     }
-    let stdout = Reply::Hashes(answers).print(global);
+    let stdout = print::hashes(global.printer, &answers);
     let last = failed.map(|failure| Outcome::failed(Vec::new(), failure));
     let (last, code) = last.map_or((Vec::new(), 0), |last| (last.stderr, 1));
     stderr.extend(last);
@@ -157,7 +138,7 @@ async fn health(
     }
     let (mut answers, mut stderr) = (Vec::new(), Vec::new());
     while let Some(health) = checks.join_next().await {
-        let (health, detail) = health.map_err(|error| Failure::error(error.to_string()))?;
+        let (health, detail) = health?;
         if let Some(error) = &health.error {
             stderr.extend(detail);
             let endpoint = &health.endpoint;
@@ -166,13 +147,13 @@ async fn health(
         answers.push(health);
     }
     let code = u8::from(!stderr.is_empty());
-    if global.format != Format::Simple {
+    if global.printer.format != Format::Simple {
         stderr.clear();
     }
     if code != 0 {
         stderr.push("Error: unhealthy cluster".to_owned());
     }
-    Ok(Outcome { stdout: Reply::Healths(answers).print(global), stderr, code })
+    Ok(Outcome { stdout: print::healths(global.printer, &answers), stderr, code })
 }
 
 /// Why a member cannot serve. A member that denies access is healthy, as for etcdctl.

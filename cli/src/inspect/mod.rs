@@ -1,8 +1,21 @@
 //! Commands that show the health and the performance of a cluster.
 
-pub(crate) mod check;
+mod check;
 mod clock;
-pub(crate) mod doctor;
-pub(crate) mod endpoint;
-pub(crate) mod top;
-pub(crate) mod trace;
+mod doctor;
+mod endpoint;
+mod top;
+mod trace;
+
+use crate::command::{Entry, Family};
+
+pub(crate) const FAMILY: Family = Family {
+    subject: "monitoring and troubleshooting",
+    commands: &[
+        Entry::new::<endpoint::Endpoint>("endpoint"),
+        Entry::new::<top::Top>("top"),
+        Entry::new::<doctor::Doctor>("doctor"),
+        Entry::new::<trace::Trace>("trace"),
+        Entry::new::<check::Check>("check"),
+    ],
+};

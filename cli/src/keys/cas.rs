@@ -9,11 +9,12 @@ use kvd_client::proto::etcdserverpb::PutRequest;
 use kvd_client::proto::mvccpb::KeyValue;
 
 use super::guarded::{self, Guarded};
+use super::replies::Reply;
 use super::value;
-use crate::command::bytes_of;
+use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{MESSAGE_FORMATS, Outcome, Reply, shell};
+use crate::output::{MESSAGE_FORMATS, Outcome, shell};
 
 /// Replace a value only if it is the expected one (compare and swap)
 ///
@@ -37,9 +38,12 @@ pub(crate) struct Cas {
     from_file: Option<OsString>,
 }
 
-impl Cas {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&MESSAGE_FORMATS)?;
+impl Run for Cas {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&MESSAGE_FORMATS)?;
         let (key, old) = (bytes_of(&self.key), bytes_of(&self.old));
         let condition = Compare::value(key.clone()).equals(old.clone());
         let request = PutRequest {
@@ -49,13 +53,17 @@ impl Cas {
             ..Default::default()
         };
         match guarded::put(global, condition, request).await? {
-            Guarded::Written(response) => Ok(Outcome::printed(Reply::Put(response).print(global))),
+            Guarded::Written(response) => {
+                Ok(Outcome::printed(Reply::Put(&response).print(global.printer)))
+            }
             Guarded::Refused(current) => Err(differs(&key, &old, current.as_ref())),
         }
     }
+}
 
+impl Cas {
     /// The change that the command would make.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let (key, old, new) = (bytes_of(&self.key), bytes_of(&self.old), self.new_value()?);
         let current = global.client()?.get(key.clone()).await?;
         if current.as_ref().is_none_or(|kv| kv.value != old) {

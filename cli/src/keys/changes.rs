@@ -10,6 +10,7 @@ use kvd_client::proto::mvccpb::KeyValue;
 use kvd_client::{Client, Error, EtcdError, Pages, Update};
 use tokio::time::timeout;
 
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 
@@ -44,14 +45,20 @@ struct Side {
 
 impl Changes {
     /// Revision 0 is the present one.
-    pub(super) fn new(client: &Client, range: &(Bytes, Bytes), before: i64, after: i64) -> Self {
+    pub(super) fn new(
+        called: Name,
+        client: &Client,
+        range: &(Bytes, Bytes),
+        before: i64,
+        after: i64,
+    ) -> Self {
         let side = |revision| {
             let (key, range_end) = range.clone();
             let request =
                 RangeRequest { key, range_end, revision, keys_only: true, ..Default::default() };
             Side { pages: client.pages(request, PAGE), page: VecDeque::new() }
         };
-        let progress = Progress::new("comparing keys");
+        let progress = Progress::new(called, "comparing keys");
         Self { client: client.clone(), before: side(before), after: side(after), progress, read: 0 }
     }
 

@@ -10,16 +10,17 @@ use kvd_client::{Client, EtcdError};
 
 use super::affected::{Affected, common_prefix};
 use super::get;
-use crate::compat::name;
+use super::replies::Reply;
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::progress::note;
-use crate::output::{MESSAGE_FORMATS, Outcome, Reply, question, shell};
+use crate::output::{MESSAGE_FORMATS, Outcome, question, shell};
 
 /// How long the warning before a range deletion leaves to interrupt it; as in etcdctl 3.6.
 const SECOND_THOUGHT: Duration = Duration::from_secs(2);
 
-/// Command-line arguments.
+/// Delete a key or a range of keys
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -54,11 +55,14 @@ pub(super) struct Range {
     prev_kv: bool,
 }
 
-impl Del {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&MESSAGE_FORMATS)?;
+impl Run for Del {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&MESSAGE_FORMATS)?;
         let request = self.range.request()?;
-        let helps = !name::is_etcds();
+        let helps = !global.called.is_etcds();
         if helps && question::has_person() {
             if !self.yes && !request.range_end.is_empty() {
                 confirm(&global.client()?, &request).await?;
@@ -71,11 +75,13 @@ impl Del {
             true => way_back(&request, &response).into_iter().collect(),
             false => Vec::new(),
         };
-        Ok(Outcome { stderr, ..Outcome::printed(Reply::Delete(response).print(global)) })
+        Ok(Outcome { stderr, ..Outcome::printed(Reply::Delete(&response).print(global.printer)) })
     }
+}
 
+impl Del {
     /// The keys that would be deleted.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         preview(&global.client()?, &self.range.request()?).await
     }
 }
@@ -108,7 +114,7 @@ impl Range {
 }
 
 /// Describes what a deletion would do.
-pub(crate) async fn preview(
+pub(super) async fn preview(
     client: &Client,
     request: &DeleteRangeRequest,
 ) -> Result<String, Failure> {

@@ -1,7 +1,6 @@
 //! `diff`: the keys that were created, changed and deleted between two revisions.
 
 use std::ffi::OsString;
-use std::ops::ControlFlow;
 
 use clap::Args;
 use serde_json::Value;
@@ -9,9 +8,10 @@ use serde_json::Value;
 use super::changes::{Change, Changes};
 use super::get;
 use super::moment::{self, Moment};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{self, Outcome, own_json};
+use crate::global::Global;
+use crate::output::{self, Format, Outcome, own_json};
 
 const EXAMPLES: &str = "\
 Example:
@@ -36,9 +36,12 @@ pub(crate) struct Diff {
     to: Option<Moment>,
 }
 
-impl Diff {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Own])?;
+impl Run for Diff {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Own])?;
         let range = get::range(&[self.prefix], true, false, "")?;
         let client = global.client()?;
         let from = self.from.revision(&client).await?;
@@ -46,11 +49,9 @@ impl Diff {
             Some(to) => to.revision(&client).await?,
             None => 0,
         };
-        let mut changes = Changes::new(&client, &range, from, to);
+        let mut changes = Changes::new(global.called, &client, &range, from, to);
         while let Some(change) = changes.next().await? {
-            if let ControlFlow::Break(outcome) = output::now(&shown(global, &change))? {
-                return Ok(outcome);
-            }
+            output::now(global.called, &shown(global, &change))?;
         }
         Ok(Outcome::printed(""))
     }
@@ -63,7 +64,7 @@ fn shown(global: &Global, Change { before, after }: &Change) -> Vec<u8> {
         (Some(_), Some(after)) => ("changed", after),
         (None, None) => return Vec::new(),
     };
-    if global.format == Format::Own {
+    if global.printer.format == Format::Own {
         let mut object = own_json::object([("key", &kv.key)]);
         object.insert("change".to_owned(), kind.into());
         for (name, kv) in [("before", before), ("after", after)] {
@@ -71,5 +72,5 @@ fn shown(global: &Global, Change { before, after }: &Change) -> Vec<u8> {
         }
         return own_json::line(&Value::from(object)).into_bytes();
     }
-    [kind.as_bytes(), b" ", &global.shown().key(&kv.key), b"\n"].concat()
+    [kind.as_bytes(), b" ", &global.printer.shown().key(&kv.key), b"\n"].concat()
 }

@@ -1,7 +1,5 @@
 //! `du`: the number and size of the keys in each folder.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use clap::Args;
 use kvd_client::proto::etcdserverpb::RangeRequest;
@@ -9,10 +7,11 @@ use kvd_client::proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use super::hierarchy::{Below, Hierarchy, next_limit};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global};
+use crate::global::Global;
 use crate::output::progress::Progress;
-use crate::output::{self, Outcome, own_json, size, terminal};
+use crate::output::{self, Format, Outcome, own_json, size, terminal};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -55,16 +54,19 @@ struct Usage<'a> {
     open: Vec<Folder>,
 }
 
-impl Du {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Own])?;
+impl Run for Du {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Own])?;
         let hierarchy = self.below.hierarchy()?;
         let mut usage = Usage::new(&hierarchy, self.depth as usize);
         let client = global.client()?;
         let (key, range_end) = hierarchy.range();
         let mut request = RangeRequest { key, range_end, ..Default::default() };
         let (mut limit, mut read) = (KEYS, 0);
-        let progress = Progress::new("reading keys");
+        let progress = Progress::new(global.called, "reading keys");
         loop {
             // Each page has its own size.
             let mut pages = client.pages(request.clone(), limit);
@@ -72,9 +74,7 @@ impl Du {
             read += page.len();
             progress.says(&format!("reading keys, {read} so far"));
             for complete in page.iter().map(|kv| usage.add(kv)).filter(|it| !it.is_empty()) {
-                if let ControlFlow::Break(outcome) = output::now(&shown(global, &complete))? {
-                    return Ok(outcome);
-                }
+                output::now(global.called, &shown(global, &complete))?;
             }
             let Some(last) = page.last() else { break };
             request.key = [&last.key, [0].as_slice()].concat().into();
@@ -137,7 +137,7 @@ impl<'a> Usage<'a> {
 fn shown(global: &Global, folders: &[Folder]) -> Vec<u8> {
     let line = |folder: &Folder| {
         let Folder { name, keys, bytes } = folder;
-        if global.format == Format::Own {
+        if global.printer.format == Format::Own {
             let mut object = own_json::object([("folder", name)]);
             object.extend([
                 ("keys".to_owned(), (*keys).into()),
@@ -146,7 +146,7 @@ fn shown(global: &Global, folders: &[Folder]) -> Vec<u8> {
             return own_json::line(&Value::from(object)).into_bytes();
         }
         let name = if name.is_empty() { b"total" } else { &**name };
-        if global.on_terminal {
+        if global.printer.on_terminal {
             let size = size(i64::try_from(*bytes).unwrap_or(i64::MAX));
             return format!("{keys:>9}  {size:>7}  {}\n", terminal::key(name)).into_bytes();
         }

@@ -15,11 +15,11 @@ use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::guarded::{self, Guarded};
-use crate::command::bytes_of;
-use crate::connect::diagnosis;
+use super::replies::Reply;
+use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{MESSAGE_FORMATS, Outcome, Reply, shell};
+use crate::output::{MESSAGE_FORMATS, Outcome, shell};
 
 /// Edit a value in an editor
 ///
@@ -36,13 +36,16 @@ pub(crate) struct Edit {
     key: OsString,
 }
 
-impl Edit {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&MESSAGE_FORMATS)?;
+impl Run for Edit {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&MESSAGE_FORMATS)?;
         let key = bytes_of(&self.key);
         let client = global.client()?;
         let read = async { Ok(client.get(key.clone()).await?) };
-        let current: Option<KeyValue> = diagnosis::explained(global, read).await?;
+        let current: Option<KeyValue> = global.explained(read).await?;
         let before = current.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
         if str::from_utf8(&before).is_err() {
             return Err(Failure::error(
@@ -70,7 +73,7 @@ impl Edit {
         }
         match write(global, key, current.as_ref(), text).await {
             Ok(Guarded::Written(response)) => {
-                Ok(Outcome::printed(Reply::Put(response).print(global)))
+                Ok(Outcome::printed(Reply::Put(&response).print(global.printer)))
             }
             Ok(Guarded::Refused(_)) => {
                 let key = shell::word(&bytes_of(&self.key));
@@ -93,10 +96,8 @@ async fn edit(path: &Path) -> Result<ExitStatus, Failure> {
     let mut command = Command::new("sh");
     command.arg("-c").arg(script).arg("editor").arg(path);
     // An interrupt is for the editor. It must not end this process, which then could not save the text.
-    let interrupts = signal(SignalKind::interrupt());
-    let _interrupts = interrupts.map_err(|error| Failure::error(error.to_string()))?;
-    let status = tokio::task::spawn_blocking(move || command.status()).await;
-    let status = status.map_err(|error| Failure::error(error.to_string()))?;
+    let _interrupts = signal(SignalKind::interrupt())?;
+    let status = tokio::task::spawn_blocking(move || command.status()).await?;
     status.map_err(|error| Failure::error(format!("the editor did not start: {error}")))
 }
 

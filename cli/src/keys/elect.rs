@@ -3,7 +3,6 @@
 mod renewed;
 
 use std::ffi::OsString;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use clap::Args;
@@ -15,10 +14,11 @@ use kvd_client::proto::mvccpb::KeyValue;
 use self::renewed::Renewed;
 use super::held;
 use super::lock::hold;
-use crate::command::bytes_of;
+use super::replies::Reply;
+use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{self, MESSAGE_FORMATS, Outcome, Reply};
+use crate::output::{self, MESSAGE_FORMATS, Outcome};
 use crate::system::Signals;
 
 /// How long the leadership lasts after its leader has died; as in etcdctl.
@@ -49,8 +49,11 @@ pub(crate) struct Elect {
     renewed: Renewed,
 }
 
-impl Elect {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Elect {
+    const NEEDS: Needs = Needs::Endpoints;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let (name, proposal) = match self.arguments.as_slice() {
             [name] => (name, None),
             [name, proposal] => (name, Some(proposal)),
@@ -94,10 +97,8 @@ async fn listen(global: &Global, client: &Client, election: &Election) -> Result
             ..Default::default()
         };
         let response = RangeResponse { kvs: vec![kv], count: 1, ..Default::default() };
-        let reply = Reply::Get { response, values_only: false };
-        if let ControlFlow::Break(outcome) = output::now(&reply.print(global))? {
-            return Ok(outcome);
-        }
+        let reply = Reply::Get { response: &response, values_only: false };
+        output::now(global.called, &reply.print(global.printer))?;
     }
 }
 
@@ -107,7 +108,7 @@ async fn lead(
     proposal: &OsString,
     command: &[OsString],
 ) -> Result<Outcome, Failure> {
-    global.allow(&MESSAGE_FORMATS)?;
+    global.printer.allow(&MESSAGE_FORMATS)?;
     let (client, mut signals) = (global.client()?, Signals::new()?);
     let session = Session::with_ttl(&client, TTL).await?;
     let leadership = tokio::select! {

@@ -10,11 +10,12 @@ use kvd_client::proto::etcdserverpb::RangeRequest;
 use kvd_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_client::{FROM_KEY, prefix_range};
 
-use crate::command::bytes_of;
+use super::replies::Reply;
+use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::compat::quote::quote;
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{self, MESSAGE_FORMATS, Outcome, Reply};
+use crate::global::Global;
+use crate::output::{self, Format, MESSAGE_FORMATS, Outcome};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -22,7 +23,7 @@ Examples:
   kvctl put /config/color blue && kvctl get --raw /config/color > color.txt
   kvctl get --prefix /config/ -o json | jq -r '.kvs[].key'";
 
-/// Command-line arguments.
+/// Read a key or a range of keys
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Get {
@@ -79,39 +80,48 @@ pub(crate) struct Get {
     stream: bool,
 }
 
-impl Get {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Get {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let request = self.request()?;
         if self.raw {
             return self.write_raw(request, global).await;
         }
-        if self.count_only && !matches!(global.format, Format::Fields | Format::Own) {
+        if self.count_only && !matches!(global.printer.format, Format::Fields | Format::Own) {
             return Err(Failure::bad_args("--count-only is only for `--write-out=fields`"));
         }
-        if self.print_value_only && global.format != Format::Simple {
+        if self.print_value_only && global.printer.format != Format::Simple {
             return Err(Failure::bad_args("print-value-only is only for `--write-out=simple`"));
         }
-        global.allow(&MESSAGE_FORMATS)?;
+        global.printer.allow(&MESSAGE_FORMATS)?;
         if self.stream {
             return stream::run(global, request, self.print_value_only).await;
         }
         let response = global.client()?.range(request).await?;
-        let reply = Reply::Get { response, values_only: self.print_value_only };
-        Ok(Outcome::printed(reply.print(global)))
+        let reply = Reply::Get { response: &response, values_only: self.print_value_only };
+        Ok(Outcome::printed(reply.print(global.printer)))
     }
+}
 
+impl Get {
     /// Does not change the value for a terminal either, because the flag asks for its bytes.
     async fn write_raw(self, request: RangeRequest, global: &Global) -> Result<Outcome, Failure> {
         if self.keys.len() > 1 || !request.range_end.is_empty() {
             return Err(Failure::bad_args("--raw writes the value of one key, not of a range"));
         }
-        if self.keys_only || self.count_only || global.hex || global.format != Format::Simple {
+        if self.keys_only
+            || self.count_only
+            || global.printer.hex
+            || global.printer.format != Format::Simple
+        {
             return Err(Failure::bad_args("--raw writes a value and has no other format"));
         }
         let key = request.key.clone();
         let found = global.client()?.range(request).await?.kvs.pop();
         let missing = || Failure::error(format!("there is no key {}", quote(&key)));
-        let _closed = output::raw(&found.ok_or_else(missing)?.value)?;
+        output::raw(&found.ok_or_else(missing)?.value)?;
         Ok(Outcome::printed(""))
     }
 

@@ -3,7 +3,6 @@
 mod past;
 
 use std::ffi::OsString;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use clap::Args;
@@ -12,11 +11,12 @@ use kvd_client::proto::mvccpb::event::EventType;
 use similar::TextDiff;
 
 use self::past::Past;
-use crate::command::bytes_of;
+use super::replies;
+use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::compat::quote::quote;
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{self, Outcome, own_json, terminal};
+use crate::global::Global;
+use crate::output::{self, Format, Outcome, terminal};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -42,10 +42,13 @@ pub(crate) struct History {
     diff: bool,
 }
 
-impl History {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Own])?;
-        if self.diff && global.format == Format::Own {
+impl Run for History {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Own])?;
+        if self.diff && global.printer.format == Format::Own {
             return Err(Failure::bad_args("--diff is for people, and has no JSON"));
         }
         let key = bytes_of(&self.key);
@@ -53,14 +56,12 @@ impl History {
             Past::of(&global.client()?, key.clone(), global.options.request_timeout).await?;
         let mut previous = None;
         while let Some(event) = past.next().await? {
-            let printed = match global.format {
-                Format::Own => own_json::line(&own_json::event(&event)).into_bytes(),
+            let printed = match global.printer.format {
+                Format::Own => replies::own_event(&event).into_bytes(),
                 _ if self.diff => [title(&event), difference(previous.as_ref(), &event)].concat(),
                 _ => [title(&event), value(global, &event)].concat(),
             };
-            if let ControlFlow::Break(outcome) = output::now(&printed)? {
-                return Ok(outcome);
-            }
+            output::now(global.called, &printed)?;
             previous = Some(event);
         }
         let mut outcome = Outcome::printed("");
@@ -85,7 +86,7 @@ fn title(event: &Event) -> Vec<u8> {
 fn value(global: &Global, event: &Event) -> Vec<u8> {
     match &event.kv {
         Some(kv) if event.r#type() == EventType::Put => {
-            [global.shown().value(&kv.value), vec![b'\n']].concat()
+            [global.printer.shown().value(&kv.value), vec![b'\n']].concat()
         }
         _ => Vec::new(),
     }

@@ -10,10 +10,11 @@ use kvd_client::concurrency::{Held, Mutex, Session};
 use kvd_client::proto::etcdserverpb::RangeRequest;
 
 use super::held;
-use crate::command::bytes_of;
+use super::replies::Reply;
+use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{self, Outcome, Reply};
+use crate::output::{self, Outcome};
 use crate::system::Signals;
 
 /// Hold a lock until interrupted, or while a command runs
@@ -38,8 +39,11 @@ pub(crate) struct Lock {
     ttl: u32,
 }
 
-impl Lock {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Lock {
+    const NEEDS: Needs = Needs::Endpoints;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let arguments = [self.arguments, self.more].concat();
         let [name, command @ ..] = arguments.as_slice() else {
             let text = "lock takes a lock name argument and an optional command to execute";
@@ -96,10 +100,8 @@ pub(super) async fn hold(
     lost: impl Future<Output = ()>,
 ) -> Result<Outcome, Failure> {
     let response = client.range(RangeRequest { key, ..Default::default() }).await?;
-    let reply = Reply::Get { response, values_only: false };
-    if let std::ops::ControlFlow::Break(outcome) = output::now(&reply.print(global))? {
-        return Ok(outcome);
-    }
+    let reply = Reply::Get { response: &response, values_only: false };
+    output::now(global.called, &reply.print(global.printer))?;
     tokio::select! {
         _ = signals.next() => Ok(Outcome::printed("")),
         () = lost => Err(Failure::error("session expired")),

@@ -1,14 +1,14 @@
 //! `ls`: the keys and folders directly below a prefix.
 
-use std::ops::ControlFlow;
-
 use clap::Args;
 use serde_json::Value;
 
 use super::hierarchy::{Below, Entry, Hierarchy, Listing};
+use crate::command::{DryRun, Needs, Run};
+use crate::compat::quote::quote;
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{self, Outcome, own_json};
+use crate::global::Global;
+use crate::output::{self, Format, Outcome, own_json};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,11 +26,16 @@ pub(crate) struct Ls {
     below: Below,
 }
 
-impl Ls {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Ls {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let hierarchy = self.below.hierarchy()?;
-        list(global, &hierarchy, 1, |entry| [global.shown().key(&entry.key), vec![b'\n']].concat())
-            .await
+        list(global, &hierarchy, 1, |entry| {
+            [global.printer.shown().key(&entry.key), vec![b'\n']].concat()
+        })
+        .await
     }
 }
 
@@ -41,26 +46,22 @@ pub(super) async fn list(
     depth: usize,
     mut print: impl FnMut(&Entry) -> Vec<u8>,
 ) -> Result<Outcome, Failure> {
-    global.allow(&[Format::Simple, Format::Own])?;
+    global.printer.allow(&[Format::Simple, Format::Own])?;
     let client = global.client()?;
     let mut listing = Listing::new(hierarchy, depth);
     let mut is_empty = true;
     while let Some(request) = listing.request() {
         let entries = listing.take(client.range(request).await?);
         is_empty &= entries.is_empty();
-        let printed: Vec<Vec<u8>> = match global.format {
+        let printed: Vec<Vec<u8>> = match global.printer.format {
             Format::Own => entries.iter().map(json).collect(),
             _ => entries.iter().map(&mut print).collect(),
         };
-        if let ControlFlow::Break(outcome) = output::now(&printed.concat())? {
-            return Ok(outcome);
-        }
+        output::now(global.called, &printed.concat())?;
     }
     let mut outcome = Outcome::printed("");
     if is_empty {
-        outcome
-            .stderr
-            .push(format!("no keys below {}", crate::compat::quote::quote(&hierarchy.root)));
+        outcome.stderr.push(format!("no keys below {}", quote(&hierarchy.root)));
     }
     Ok(outcome)
 }

@@ -1,26 +1,52 @@
 //! Commands that read, write and watch keys, and those for leases, locks and elections.
 
 mod affected;
-pub(crate) mod cas;
+mod cas;
 mod changes;
-pub(crate) mod del;
-pub(crate) mod diff;
-pub(crate) mod du;
-pub(crate) mod edit;
-pub(crate) mod elect;
-pub(crate) mod get;
+mod del;
+mod diff;
+mod du;
+mod edit;
+mod elect;
+mod get;
 mod guarded;
-pub(crate) mod held;
+mod held;
 mod hierarchy;
-pub(crate) mod history;
-pub(crate) mod lease;
-pub(crate) mod lock;
-pub(crate) mod ls;
+mod history;
+mod lease;
+mod lock;
+mod ls;
 mod moment;
 pub(crate) mod put;
-pub(crate) mod tree;
-pub(crate) mod txn;
-pub(crate) mod undelete;
+mod replies;
+mod tree;
+mod txn;
+mod undelete;
 mod value;
-pub(crate) mod watch;
+mod watch;
 mod words;
+
+use crate::command::{Entry, Family};
+
+pub(crate) const FAMILY: Family = Family {
+    subject: "keys, leases and locks",
+    commands: &[
+        Entry::new::<get::Get>("get"),
+        Entry::new::<put::Put>("put"),
+        Entry::new::<del::Del>("del"),
+        Entry::new::<cas::Cas>("cas"),
+        Entry::new::<edit::Edit>("edit"),
+        Entry::new::<txn::Txn>("txn"),
+        Entry::new::<watch::Watch>("watch"),
+        Entry::new::<ls::Ls>("ls"),
+        Entry::new::<tree::Tree>("tree"),
+        Entry::new::<du::Du>("du"),
+        Entry::new::<history::History>("history"),
+        Entry::new::<diff::Diff>("diff"),
+        Entry::new::<undelete::Undelete>("undelete"),
+        Entry::new::<lease::Lease>("lease"),
+        Entry::new::<lock::Lock>("lock"),
+        Entry::new::<elect::Elect>("elect"),
+        Entry::new::<held::guard::Guard>(held::guard::NAME),
+    ],
+};

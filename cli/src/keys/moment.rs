@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::SystemTime;
 
+use anyhow::{Context as _, ensure};
 use kvd_client::{Client, Code, Error};
 
 use crate::failure::Failure;
@@ -19,24 +20,21 @@ pub(super) enum Moment {
 }
 
 impl FromStr for Moment {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         let text = text.trim();
         if let Some(ago) = text.strip_suffix("ago") {
-            let ago = humantime::parse_duration(ago.trim()).map_err(|error| error.to_string())?;
-            let time = now().checked_sub(ago);
-            return time.map(Self::Time).ok_or_else(|| "no time is that long ago".to_owned());
+            let time = now().checked_sub(humantime::parse_duration(ago.trim())?);
+            return time.map(Self::Time).context("no time is that long ago");
         }
         if let Ok(revision) = text.parse() {
-            let is_possible = revision > 0;
-            return is_possible
-                .then_some(Self::Revision(revision))
-                .ok_or_else(|| "the first revision is 1".to_owned());
+            ensure!(revision > 0, "the first revision is 1");
+            return Ok(Self::Revision(revision));
         }
-        humantime::parse_rfc3339_weak(text).map(Self::Time).map_err(|_| {
-            "use a revision, a time ago such as '10m ago', or a time in UTC such as 2026-01-31T12:00:00Z".to_owned()
-        })
+        humantime::parse_rfc3339_weak(text).map(Self::Time).context(
+            "use a revision, a time ago such as '10m ago', or a time in UTC such as 2026-01-31T12:00:00Z",
+        )
     }
 }
 
@@ -92,10 +90,10 @@ mod tests {
 
     #[test]
     fn people_name_a_moment_in_several_ways() {
-        assert_eq!("17".parse(), Ok(Moment::Revision(17)));
+        assert_eq!("17".parse().ok(), Some(Moment::Revision(17)));
         let at = SystemTime::UNIX_EPOCH + Duration::from_secs(86_400);
         for text in ["1970-01-02T00:00:00Z", "1970-01-02 00:00:00"] {
-            assert_eq!(text.parse(), Ok(Moment::Time(at)));
+            assert_eq!(text.parse().ok(), Some(Moment::Time(at)));
         }
         for text in ["10m ago", " 1h 30m ago", "90 seconds ago"] {
             assert!(matches!(text.parse(), Ok(Moment::Time(time)) if time < now()));

@@ -10,16 +10,17 @@ use kvd_client::{Client, Compare, Error, EtcdError};
 use prost::Message as _;
 
 use super::guarded::{self, Guarded};
+use super::replies::Reply;
 use super::value;
-use crate::command::{bytes_of, number};
-use crate::compat::name;
+use crate::command::{DryRun, Needs, Run, bytes_of, number};
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{MESSAGE_FORMATS, Outcome, Reply, shell};
+use crate::output::{MESSAGE_FORMATS, Outcome, shell};
 
 const USAGE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
 
-/// Command-line arguments.
+/// Write a key
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -57,10 +58,13 @@ pub(crate) struct Write {
     ignore_lease: bool,
 }
 
-impl Put {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&MESSAGE_FORMATS)?;
-        let request = self.request()?;
+impl Run for Put {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&MESSAGE_FORMATS)?;
+        let request = self.request(global.called)?;
         let response = if self.if_absent {
             let key = request.key.clone();
             match guarded::put(global, Compare::absent(key.clone()), request).await? {
@@ -72,12 +76,15 @@ impl Put {
             let response = writer.put_request(request).await;
             response.map_err(|error| Failure::of_write(error, size))?
         };
-        Ok(Outcome::printed(Reply::Put(response).print(global)))
+        Ok(Outcome::printed(Reply::Put(&response).print(global.printer)))
     }
+}
 
+impl Put {
     /// The change that the command would make.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
-        let (request, client) = (self.request()?, global.client()?);
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
+        let request = self.request(global.called)?;
+        let client = global.client()?;
         if self.if_absent
             && let Some(current) = client.get(request.key.clone()).await?
         {
@@ -86,13 +93,13 @@ impl Put {
         preview(&client, &request).await
     }
 
-    fn request(&self) -> Result<PutRequest, Failure> {
+    fn request(&self, called: Name) -> Result<PutRequest, Failure> {
         if self.if_absent && (self.write.ignore_value || self.write.ignore_lease) {
             return Err(Failure::bad_args(
                 "--if-absent writes a new key, which has no value or lease to keep",
             ));
         }
-        let Some(file) = &self.from_file else { return self.write.request(stdin) };
+        let Some(file) = &self.from_file else { return self.write.request(|| stdin(called)) };
         if self.write.ignore_value || self.write.arguments.len() != 1 {
             return Err(Failure::bad_args("--from-file needs the key alone, without a value"));
         }
@@ -133,7 +140,7 @@ impl Write {
 }
 
 /// Describes the change that a put would make. Fails like the put if the key or the lease is missing.
-pub(crate) async fn preview(client: &Client, request: &PutRequest) -> Result<String, Failure> {
+pub(super) async fn preview(client: &Client, request: &PutRequest) -> Result<String, Failure> {
     let PutRequest { key, value, lease, ignore_value, ignore_lease, .. } = request;
     let current = client.get(key.clone()).await?;
     if *lease != 0 && client.lease_time_to_live(*lease, false).await?.ttl < 0 {
@@ -164,8 +171,8 @@ fn exists(key: &[u8], current: Option<&kvd_client::proto::mvccpb::KeyValue>) -> 
 }
 
 /// Reads stdin to its end. Empty input counts as no value. In place of etcdctl, only the server limits the size.
-fn stdin() -> Result<Option<Bytes>, Failure> {
-    let value = if name::is_etcds() {
+fn stdin(called: Name) -> Result<Option<Bytes>, Failure> {
+    let value = if called.is_etcds() {
         let mut value = Vec::new();
         io::stdin().lock().read_to_end(&mut value).map_or(Bytes::new(), |_size| value.into())
     } else {

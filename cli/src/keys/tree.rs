@@ -4,6 +4,7 @@ use clap::Args;
 
 use super::hierarchy::{Below, Hierarchy};
 use super::ls::list;
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::{Outcome, terminal};
@@ -26,8 +27,11 @@ pub(crate) struct Tree {
     depth: Option<u32>,
 }
 
-impl Tree {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Tree {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let hierarchy = self.below.hierarchy()?;
         let depth = self.depth.map_or(usize::MAX, |depth| depth as usize);
         let mut previous = Vec::new();

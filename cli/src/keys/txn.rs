@@ -19,14 +19,15 @@ use prost::Message as _;
 use super::del::{self, Range};
 use super::get::Get;
 use super::put::{self, Write};
+use super::replies::Reply;
 use super::words::{string, words};
-use crate::command::number;
+use crate::command::{DryRun, Needs, Run, number};
 use crate::compat::switches;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{MESSAGE_FORMATS, Outcome, Reply};
+use crate::output::{MESSAGE_FORMATS, Outcome};
 
-/// Command-line arguments.
+/// Run a transaction read from stdin or a file
 #[derive(Args)]
 #[command(after_help = GRAMMAR)]
 pub(crate) struct Txn {
@@ -54,18 +55,23 @@ Examples:
   kvctl txn --file take.txt --dry-run
   kvctl txn < take.txt"#;
 
-impl Txn {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Txn {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let request = self.request(global)?;
         let (writer, size) = (global.writer().await?, request.encoded_len());
         let response = writer.txn(request).await;
         let response = response.map_err(|error| Failure::of_write(error, size))?;
-        Ok(Outcome::printed(Reply::Txn(response).print(global)))
+        Ok(Outcome::printed(Reply::Txn(&response).print(global.printer)))
     }
+}
 
+impl Txn {
     /// The changes that the transaction would make. The server evaluates the conditions in a transaction without
     /// commands.
-    pub(crate) async fn preview(&self, global: &Global) -> Result<String, Failure> {
+    async fn preview(&self, global: &Global) -> Result<String, Failure> {
         let TxnRequest { compare, success, failure } = self.request(global)?;
         let client = global.client()?;
         let conditions = TxnRequest { compare, ..Default::default() };
@@ -92,7 +98,7 @@ impl Txn {
         if !self.arguments.is_empty() {
             return Err(Failure::bad_args("txn command does not accept argument"));
         }
-        global.allow(&MESSAGE_FORMATS)?;
+        global.printer.allow(&MESSAGE_FORMATS)?;
         if let Some(path) = &self.file {
             let failed = |error| format!("cannot read {}: {error}", path.display());
             let file = File::open(path).map_err(|error| Failure::error(failed(error)))?;
@@ -158,7 +164,7 @@ fn condition(line: &[u8]) -> Result<Compare, Failure> {
             return Err(malformed(&format!(" (unknown operator {other})")));
         }
     };
-    let number = |parse: fn(&str) -> Result<i64, String>| {
+    let number = |parse: fn(&str) -> Result<i64, Failure>| {
         let text = str::from_utf8(&value).unwrap_or_default();
         let invalid = format!("invalid txn compare request: {shown}");
         parse(text).map_err(|_| Failure::invalid_input(invalid))

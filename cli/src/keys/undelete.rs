@@ -14,9 +14,10 @@ use serde_json::Value;
 use super::changes::{Change, Changes, explained};
 use super::get;
 use super::moment::{self, Moment};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{self, Outcome, own_json};
+use crate::global::Global;
+use crate::output::{self, Format, Outcome, own_json};
 
 const EXAMPLES: &str = "\
 Example:
@@ -70,15 +71,19 @@ struct Restorer {
     leases: Option<BTreeSet<i64>>,
 }
 
-impl Undelete {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Own])?;
+impl Run for Undelete {
+    const NEEDS: Needs = Needs::Answer;
+    // The same search lists the keys, and `Restorer` then writes none.
+    const DRY_RUN: DryRun<Self> = DryRun::Own(|it, global| Box::pin(it.run(global)));
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Own])?;
         let is_prefix = self.prefix || self.key.as_encoded_bytes().ends_with(b"/");
         let range = get::range(&[self.key], is_prefix, false, "")?;
         let reader = global.client()?;
         let writer = if global.dry_run { reader.clone() } else { global.writer().await? };
         let at = self.at.revision(&reader).await?;
-        let mut changes = Changes::new(&reader, &range, at, 0);
+        let mut changes = Changes::new(global.called, &reader, &range, at, 0);
         let mut restorer =
             Restorer { reader, writer, at, is_dry_run: global.dry_run, leases: None };
         let (mut restored, mut skipped) = (0, 0);
@@ -92,10 +97,10 @@ impl Undelete {
                 let is_restored = matches!(fate, Fate::Restored | Fate::Restorable);
                 *(if is_restored { &mut restored } else { &mut skipped }) += 1;
                 // A closed pipe must not end the work halfway.
-                let _closed = output::now(&shown(global, &key, fate))?;
+                output::offer(global.called, &shown(global, &key, fate))?;
             }
         };
-        let sum = match global.format {
+        let sum = match global.printer.format {
             Format::Own => String::new(),
             _ if global.dry_run => format!("would restore {restored} keys, skipped {skipped}\n"),
             _ => format!("restored {restored} keys, skipped {skipped}\n"),
@@ -216,7 +221,7 @@ fn shown(global: &Global, key: &[u8], fate: Fate) -> Vec<u8> {
         Fate::Exists => ("exists", "skipped ", ": it exists again"),
         Fate::LeaseEnded => ("lease ended", "skipped ", ": its lease has ended"),
     };
-    if global.format == Format::Own {
+    if global.printer.format == Format::Own {
         let mut object = own_json::object([("key", key)]);
         object.insert("result".to_owned(), json.into());
         return own_json::line(&Value::from(object)).into_bytes();
@@ -224,7 +229,7 @@ fn shown(global: &Global, key: &[u8], fate: Fate) -> Vec<u8> {
     if before.is_empty() {
         return Vec::new();
     }
-    [before.as_bytes(), &global.shown().key(key), after.as_bytes(), b"\n"].concat()
+    [before.as_bytes(), &global.printer.shown().key(key), after.as_bytes(), b"\n"].concat()
 }
 
 #[cfg(test)]

@@ -20,13 +20,15 @@ use self::execute::execute;
 use self::resumed::Resumed;
 use self::streams::{News, Streams};
 use super::get::range;
+use super::replies;
 use super::words::words;
-use crate::command::{bytes_of, number};
+use crate::command::{DryRun, Needs, Run, bytes_of, number};
+use crate::compat::quote::quote;
 use crate::compat::switches;
 use crate::failure::Failure;
-use crate::global::{Format, Global};
+use crate::global::Global;
 use crate::output::progress::note;
-use crate::output::{self, MESSAGE_FORMATS, Outcome, Reply};
+use crate::output::{self, Format, MESSAGE_FORMATS, Outcome};
 
 mod execute;
 mod resumed;
@@ -37,7 +39,7 @@ const CONFLICT: &str = "bad number of arguments (found conflicting environment k
 const NO_COMMAND: &str = "bad number of arguments (found separator --, but no commands)";
 const PREFIX_AND_END: &str = "`range_end` and `--prefix` are mutually exclusive";
 
-/// Command-line arguments.
+/// Watch a key or a range of keys
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -79,17 +81,20 @@ struct Wanted {
     command: Vec<OsString>,
 }
 
-impl Watch {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Watch {
+    const NEEDS: Needs = Needs::Endpoints;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let environment = Environment::read()?;
         if self.interactive {
-            global.allow(&MESSAGE_FORMATS)?;
+            global.printer.allow(&MESSAGE_FORMATS)?;
             return Session::new(global, environment)?.run().await;
         }
         let separator_last = std::env::args_os().next_back().is_some_and(|last| last == "--");
         let revision = self.revision()?;
         let wanted = self.wanted(&environment, revision, separator_last)?;
-        global.allow(&MESSAGE_FORMATS)?;
+        global.printer.allow(&MESSAGE_FORMATS)?;
         let wanted = wanted.map_err(Failure::bad_args)?;
         let watch = Resumed::open(global.client()?, wanted.request).await;
         let mut watch = watch.map_err(|error| Failure::from(error).into_bad_connection())?;
@@ -98,9 +103,7 @@ impl Watch {
                 Ok(WatchAnswer::Created(_)) => continue,
                 Ok(WatchAnswer::Events(response) | WatchAnswer::Progress(response)) => response,
                 Ok(WatchAnswer::Ended { reason, response }) => {
-                    if let ControlFlow::Break(outcome) = end(global, &reason, response)? {
-                        return Ok(outcome);
-                    }
+                    end(global, &reason, response)?;
                     break;
                 }
                 Err(error) => {
@@ -114,7 +117,9 @@ impl Watch {
         }
         Err(Failure::interrupted("watch is canceled by the server"))
     }
+}
 
+impl Watch {
     /// Parsed only here, so that a line on stdin is refused with the same message.
     fn revision(&self) -> Result<i64, Failure> {
         number::decimal(&self.rev).map_err(|reason| {
@@ -168,7 +173,7 @@ impl Environment {
         let (key, range_end) = (set("WATCH_KEY"), set("WATCH_RANGE_END"));
         match (&key, &range_end) {
             (None, Some(end)) => {
-                let end = crate::compat::quote::quote(&bytes_of(end));
+                let end = quote(&bytes_of(end));
                 let text =
                     format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end}");
                 Err(Failure::bad_args(text))
@@ -196,7 +201,10 @@ impl<'a> Session<'a> {
             tokio::select! {
                 line = lines.recv() => match line {
                     Some(Ok(line)) => self.obey(&line).await?,
-                    Some(Err(reason)) => return Err(Failure::invalid_input(reason)),
+                    Some(Err(error)) => {
+                        let text = format!("error reading watch request line: {error}");
+                        return Err(Failure::invalid_input(text));
+                    }
                     None => return Err(Failure::invalid_input("stdin could not be read")),
                 },
                 news = self.streams.next() => {
@@ -237,13 +245,10 @@ impl<'a> Session<'a> {
     async fn tell(&mut self, news: News) -> Result<ControlFlow<Outcome>, Failure> {
         match news {
             News::Events(response, command) => return show(self.global, response, &command).await,
-            News::Ended(reason, response) => return end(self.global, &reason, response),
+            News::Ended(reason, response) => end(self.global, &reason, response)?,
             News::Progress(response, watches) => {
                 for _ in 0..watches {
-                    let shown = show(self.global, response.clone(), &[]).await?;
-                    if shown.is_break() {
-                        return Ok(shown);
-                    }
+                    print(self.global, &response)?;
                 }
             }
             News::Lost(reason, watches) => {
@@ -259,28 +264,17 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Prints the events, then runs the command for each of them, one after the other.
+/// Prints the events, then runs the command for each of them, one after the other. Breaks if the command fails.
 async fn show(
     global: &Global,
     response: WatchResponse,
     command: &[OsString],
 ) -> Result<ControlFlow<Outcome>, Failure> {
-    let mut printed = Vec::new();
-    // kvctl's own JSON has a line for it.
-    if response.events.is_empty() && global.format != Format::Own {
-        let revision = response.header.unwrap_or_default().revision;
-        printed.extend_from_slice(format!("progress notify: {revision}\n").as_bytes());
-    }
-    let reply = Reply::Watch(response);
-    printed.extend_from_slice(&reply.print(global));
-    if let ControlFlow::Break(outcome) = output::now(&printed)? {
-        return Ok(ControlFlow::Break(outcome));
-    }
-    let Reply::Watch(response) = reply else { return Ok(ControlFlow::Continue(())) };
+    print(global, &response)?;
     if let Some((program, arguments)) = command.split_first() {
         let revision = response.header.unwrap_or_default().revision;
         for event in &response.events {
-            if let Err(line) = execute(program, arguments, revision, event).await {
+            if let Some(line) = execute(program, arguments, revision, event).await {
                 let stderr = vec![line];
                 return Ok(ControlFlow::Break(Outcome { stdout: Vec::new(), stderr, code: 1 }));
             }
@@ -289,16 +283,27 @@ async fn show(
     Ok(ControlFlow::Continue(()))
 }
 
+fn print(global: &Global, response: &WatchResponse) -> Result<(), Failure> {
+    let mut printed = Vec::new();
+    // kvctl's own JSON has a line for it.
+    if response.events.is_empty() && global.printer.format != Format::Own {
+        let revision = response.header.unwrap_or_default().revision;
+        printed.extend_from_slice(format!("progress notify: {revision}\n").as_bytes());
+    }
+    printed.extend_from_slice(&replies::watch(global.printer, response));
+    output::now(global.called, &printed)
+}
+
 /// Reports why a watch ended. If the watch was never created, the reason in the response is left out, as in etcdctl.
 fn end(
     global: &Global,
     reason: &kvd_client::WatchEnd,
     response: WatchResponse,
-) -> Result<ControlFlow<Outcome>, Failure> {
+) -> Result<(), Failure> {
     note(&format!("watch was canceled ({reason})"));
     let never_was = WatchResponse { canceled: true, ..Default::default() };
     let response = if response.created { never_was } else { response };
-    output::now(&Reply::Watch(response).print(global))
+    output::now(global.called, &replies::watch(global.printer, &response))
 }
 
 /// Parses a line from stdin, without its first word. If the line is invalid, the command ends.
@@ -318,7 +323,7 @@ fn parse(arguments: &[Vec<u8>]) -> Result<Watch, Failure> {
 }
 
 /// Reads stdin on its own thread, because reading blocks. The thread ends with the process. At most one line is queued.
-fn stdin_lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
+fn stdin_lines() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (lines, queue) = mpsc::channel(1);
     thread::spawn(move || {
         let mut input = io::stdin().lock();
@@ -328,8 +333,8 @@ fn stdin_lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
             // If the input ends within a line, the rest of the line may be missing.
             let line = match read {
                 Ok(_) if line.pop() == Some(b'\n') => Ok(line),
-                Ok(_) => Err("error reading watch request line: EOF".to_owned()),
-                Err(error) => Err(format!("error reading watch request line: {error}")),
+                Ok(_) => Err(io::Error::other("EOF")),
+                Err(error) => Err(error),
             };
             let last = line.is_err();
             if lines.blocking_send(line).is_err() || last {

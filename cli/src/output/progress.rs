@@ -13,7 +13,7 @@ use console::Term;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 
 use super::terminal;
-use crate::compat::name;
+use crate::compat::name::Name;
 
 /// Commands that end within this time show nothing.
 const QUIET: Duration = Duration::from_secs(2);
@@ -46,12 +46,12 @@ struct Waiting {
 
 impl Progress {
     /// `what` completes the sentence "the command is …".
-    pub(crate) fn new(what: &str) -> Self {
+    pub(crate) fn new(called: Name, what: &str) -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
         bar.set_style(style(OPEN));
         let mut progress = Self { waiting: None, bar };
         progress.says(what);
-        if name::is_etcds() || !stderr().is_terminal() {
+        if called.is_etcds() || !stderr().is_terminal() {
             return progress;
         }
         *CURRENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress.bar.clone());
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_total_that_appears_later_is_used() {
-        let progress = Progress::new("saving a\x1bfile");
+        let progress = Progress::new(Name::Kvctl, "saving a\x1bfile");
         assert_eq!(progress.bar.message(), "saving a\\x1bfile");
         assert_eq!(progress.bar.length(), None);
         progress.bytes(5, 10);

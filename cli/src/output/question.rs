@@ -12,12 +12,10 @@ pub(crate) fn has_person() -> bool {
 /// Asks for a yes; anything else means no.
 pub(crate) async fn agrees(question: &str) -> Result<bool, Failure> {
     let mut stderr = io::stderr();
-    let shown = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
-    shown.map_err(|error| Failure::error(error.to_string()))?;
+    write!(stderr, "{question} [y/N] ")?;
+    stderr.flush()?;
     // On a blocking thread, so that the connection stays alive meanwhile.
-    let line = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;
-    let line = line.map_err(|error| Failure::error(error.to_string()))?;
-    let answer = line.transpose().map_err(|error| Failure::error(error.to_string()))?;
+    let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await?.transpose()?;
     let answer = answer.unwrap_or_default().trim().to_lowercase();
     Ok(["y", "yes"].contains(&answer.as_str()))
 }

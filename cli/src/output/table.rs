@@ -1,6 +1,6 @@
-//! The table format: centred titles, right-aligned cells, long cells on several lines.
+//! Lists in the simple format, and as tables: centred titles, right-aligned cells, long cells on several lines.
 
-use super::{Columns, Reply, columns};
+use super::terminal::inline;
 
 /// Cells longer than this number of characters are wrapped at blanks, as in etcdctl's tables.
 const CELL_WIDTH_MAX: usize = 30;
@@ -9,8 +9,27 @@ const CELL_WIDTH_MAX: usize = 30;
 /// long cells would make the output grow with the square of their length.
 const CELL_LINES_MAX: usize = 100;
 
-pub(super) fn print(reply: &Reply) -> String {
-    columns(reply).map(|columns| draw(&columns)).unwrap_or_default()
+/// The columns of a list.
+pub(crate) struct Columns {
+    pub(crate) titles: Vec<&'static str>,
+    pub(crate) rows: Vec<Vec<String>>,
+}
+
+impl Columns {
+    /// The simple format: a line for each row, without the titles.
+    pub(crate) fn simple(self) -> Vec<u8> {
+        self.escaped().rows.iter().flat_map(|row| super::line(row.join(", "))).collect()
+    }
+
+    /// The table format.
+    pub(crate) fn table(self) -> Vec<u8> {
+        draw(&self.escaped()).into_bytes()
+    }
+
+    fn escaped(mut self) -> Self {
+        self.rows.iter_mut().flatten().for_each(|cell| *cell = inline(&*cell));
+        self
+    }
 }
 
 fn draw(columns: &Columns) -> String {

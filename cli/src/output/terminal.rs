@@ -9,15 +9,15 @@ use std::io::{self, IsTerminal as _};
 use std::sync::LazyLock;
 
 use super::{kubernetes, size};
-use crate::compat::name;
-use crate::compat::quote::{is_printable, push_hex, push_quoted};
+use crate::compat::name::Name;
+use crate::compat::quote::{escape, is_printable};
 
 static IS_STDOUT_A_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
 
 /// Bytes for stdout. In place of etcdctl they stay unchanged, because scripts read binary values through the terminal of
 /// `kubectl exec -t`.
-pub(super) fn stdout(bytes: &[u8]) -> Cow<'_, [u8]> {
-    match *IS_STDOUT_A_TERMINAL && !name::is_etcds() {
+pub(super) fn stdout(called: Name, bytes: &[u8]) -> Cow<'_, [u8]> {
+    match *IS_STDOUT_A_TERMINAL && !called.is_etcds() {
         true => escape(bytes, &['\n', '\t']).into_bytes().into(),
         false => bytes.into(),
     }
@@ -70,22 +70,6 @@ pub(crate) fn value(value: &[u8]) -> String {
         }
         None => escape(value, &['\n', '\t']),
     }
-}
-
-/// Escapes characters that cannot be printed, except those in `kept`. Quotes and backslashes stay as they are.
-fn escape(bytes: &[u8], kept: &[char]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if matches!(character, '"' | '\\') || kept.contains(&character) {
-                text.push(character);
-            } else {
-                push_quoted(&mut text, character);
-            }
-        }
-        chunk.invalid().iter().for_each(|byte| push_hex(&mut text, *byte));
-    }
-    text
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::Args;
 use clap_complete::{Shell, generate};
 
-use crate::compat::name;
+use crate::command::{Invocation, RunLocally};
 use crate::failure::Failure;
 use crate::output::Outcome;
 
@@ -24,9 +24,9 @@ pub(crate) struct Completion {
     arguments: Vec<OsString>,
 }
 
-impl Completion {
-    pub(crate) fn run(self) -> Result<Outcome, Failure> {
-        let name = name::called().text();
+impl RunLocally for Completion {
+    fn run(self, Invocation { called, syntax, .. }: Invocation) -> Result<Outcome, Failure> {
+        let name = called.text();
         let [shell] = self.arguments.as_slice() else {
             let count = self.arguments.len();
             return Err(Failure::error(format!("accepts 1 arg(s), received {count}")));
@@ -42,7 +42,7 @@ impl Completion {
             }
         };
         let mut script = Vec::new();
-        generate(shell, &mut crate::syntax(), name, &mut script);
+        generate(shell, &mut syntax(called), name, &mut script);
         Ok(Outcome::printed(script))
     }
 }

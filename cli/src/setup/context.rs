@@ -4,10 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::command::no_dry_run;
+use crate::command::{Invocation, RunLocally, variable};
 use crate::connect::context::{self, Context, Contexts, SETTINGS, Store};
 use crate::failure::Failure;
-use crate::global::GlobalArgs;
 use crate::output::terminal::inline;
 use crate::output::{Outcome, shell};
 
@@ -94,25 +93,17 @@ struct Secrets {
     save_password: bool,
 }
 
-impl ContextArgs {
-    /// Needs the flags as they were typed, and no connection.
-    pub(crate) fn run(
-        self,
-        typed: &GlobalArgs,
-        env: impl Fn(&str) -> Option<String>,
-    ) -> Result<Outcome, Failure> {
-        if typed.dry_run {
-            return Err(no_dry_run());
-        }
+impl RunLocally for ContextArgs {
+    fn run(self, invocation: Invocation) -> Result<Outcome, Failure> {
         let no_home =
             || Failure::error("neither XDG_CONFIG_HOME nor HOME names a folder for contexts");
-        let store = Store::find(&env).ok_or_else(no_home)?;
+        let store = Store::find(variable).ok_or_else(no_home)?;
         let mut contexts = store.load()?;
         let told = match self.command {
             ContextCommand::List => return Ok(Outcome::printed(list(&contexts))),
             ContextCommand::Show { name } => return show(&contexts, name.as_deref()),
             ContextCommand::Add { name, secrets } => {
-                add(&mut contexts, name, Context::new(typed.settings()), &secrets)?
+                add(&mut contexts, name, Context::new(invocation.flags.settings()), &secrets)?
             }
             ContextCommand::Import { source: Source::Kubeconfig { path, name } } => {
                 let none = Secrets { save_password: false };
@@ -120,7 +111,7 @@ impl ContextArgs {
                 add(&mut contexts, name, read(&path)?, &none)?
             }
             ContextCommand::Import { source: Source::Env { name, secrets } } => {
-                add(&mut contexts, name, from_variables(env), &secrets)?
+                add(&mut contexts, name, from_variables(), &secrets)?
             }
             ContextCommand::Use { name, none: _ } => {
                 contexts.find(name.as_deref().or(Some("")))?;
@@ -164,8 +155,7 @@ fn add(
         true => ", without the password (--save-password saves it)",
         false => "",
     };
-    let context = context.with_absolute_paths();
-    let context = context.map_err(|error| Failure::error(error.to_string()))?;
+    let context = context.with_absolute_paths()?;
     let (shown, argument) = (inline(&name), shell::with_flags(name.as_bytes(), ""));
     let told =
         format!("Context {shown} saved{left_out}. To use it: kvctl context use {argument}\n");
@@ -173,10 +163,10 @@ fn add(
     Ok(told)
 }
 
-fn from_variables(env: impl Fn(&str) -> Option<String>) -> Context {
+fn from_variables() -> Context {
     let value = |name: &str| {
         let name = name.to_ascii_uppercase().replace('-', "_");
-        env(&format!("KVCTL_{name}")).or_else(|| env(&format!("ETCDCTL_{name}")))
+        variable(&format!("KVCTL_{name}")).or_else(|| variable(&format!("ETCDCTL_{name}")))
     };
     Context::new(SETTINGS.map(|name| (name, value(name))))
 }

@@ -1,5 +1,18 @@
-//! Commands that set up kvctl itself. They need no cluster.
+//! Commands that set up kvctl itself.
 
-pub(crate) mod completion;
-pub(crate) mod context;
-pub(crate) mod options;
+mod completion;
+mod context;
+mod options;
+pub(crate) mod version;
+
+use crate::command::{Entry, Family};
+
+pub(crate) const FAMILY: Family = Family {
+    subject: "kvctl itself",
+    commands: &[
+        Entry::local::<context::ContextArgs>("context"),
+        Entry::local::<completion::Completion>("completion"),
+        Entry::new::<options::Options>("options"),
+        Entry::new::<version::Version>("version"),
+    ],
+};

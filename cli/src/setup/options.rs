@@ -4,7 +4,9 @@ use std::ffi::OsString;
 
 use clap::{Args, Command};
 
-use crate::global::GlobalArgs;
+use crate::command::{DryRun, Needs, Run};
+use crate::failure::Failure;
+use crate::global::{Global, GlobalArgs};
 use crate::output::Outcome;
 
 /// Show the options that every command has
@@ -17,10 +19,13 @@ pub(crate) struct Options {
     ignored: Vec<OsString>,
 }
 
-impl Options {
-    pub(crate) fn run(self) -> Outcome {
+impl Run for Options {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, _: &Global) -> Result<Outcome, Failure> {
         let syntax = GlobalArgs::augment_args(Command::new("options")).disable_help_flag(true);
         let mut syntax = syntax.help_template("{all-args}\n");
-        Outcome::printed(syntax.render_help().to_string())
+        Ok(Outcome::printed(syntax.render_help().to_string()))
     }
 }

@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
             Ok(found) => found,
             Err(reason) => return (Seen { answer: Err(reason), ..seen }, None),
         };
-        let text = metrics::read(self.global, &route.client, &route.endpoint);
+        let text = metrics::read(&self.global.encryption, &route.client, &route.endpoint);
         let text = timeout(self.patience, text).await.ok().and_then(Result::ok);
         let figures = text.map(|text| Figures::parse(&text));
         seen.id = status.header.unwrap_or_default().member_id;

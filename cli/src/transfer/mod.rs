@@ -1,7 +1,19 @@
 //! Commands that copy data between clusters, snapshots and backups.
 
-pub(crate) mod hashkv;
+mod hashkv;
 pub(crate) mod migrate;
-pub(crate) mod mirror;
+mod mirror;
 mod patience;
-pub(crate) mod snapshot;
+mod snapshot;
+
+use crate::command::{Entry, Family};
+
+pub(crate) const FAMILY: Family = Family {
+    subject: "backup and migration",
+    commands: &[
+        Entry::new::<snapshot::Snapshot>("snapshot"),
+        Entry::new::<hashkv::Hashkv>("hashkv"),
+        Entry::new::<mirror::MakeMirror>("make-mirror"),
+        Entry::new::<migrate::Migrate>("migrate"),
+    ],
+};

@@ -66,8 +66,8 @@ fn collect(command: &str, all: &mut Vec<Examples>) -> Result<()> {
         let script = lines.map(|line| format!("{}\n", line.trim_start())).collect();
         all.push(Examples { command: command.to_owned(), script });
     }
-    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for line in section.take_while(|line| !line.is_empty()) {
+    let sections = help.split("\n\n").filter(|section| section.starts_with("Commands"));
+    for line in sections.flat_map(|section| section.lines().skip(1)) {
         // A long description continues on lines that are indented further.
         let name = line.strip_prefix("  ").and_then(|line| line.split(' ').next());
         if let Some(name) = name.filter(|name| !["", "help"].contains(name)) {

@@ -15,6 +15,7 @@ use kvd_client::{Client, Error, EtcdError};
 use self::process::{Process, flags, shown};
 use super::Outcome;
 use super::token::Invitation;
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output;
@@ -84,7 +85,7 @@ impl Replace {
 
 impl Host {
     async fn take_part(self, global: &Global, old: Option<&str>) -> Result<Outcome, Failure> {
-        let invitation: Invitation = self.token.parse().map_err(Failure::bad_args)?;
+        let invitation: Invitation = self.token.parse()?;
         let client = invitation.client(global)?;
         let list = client.member_list().await?;
         let cluster = list.header.unwrap_or_default().cluster_id;
@@ -105,6 +106,7 @@ impl Host {
             return Ok(Outcome::printed(format!("{}\n", shown(&flags))));
         }
         let joining = Joining {
+            called: global.called,
             client,
             own: own.id,
             name: self.name,
@@ -113,7 +115,7 @@ impl Host {
             process: None,
             told: String::new(),
             begun: Instant::now(),
-            progress: Some(Progress::new("waiting until the member votes")),
+            progress: Some(Progress::new(global.called, "waiting until the member votes")),
         };
         joining.run().await
     }
@@ -155,6 +157,7 @@ fn leaving(members: &[Member], own: Option<&Member>, old: &str) -> Result<Option
 
 /// A member that does not vote yet, and what to do when it does.
 struct Joining {
+    called: Name,
     client: Client,
     own: u64,
     name: String,
@@ -244,7 +247,7 @@ impl Joining {
             what.clone_into(&mut self.told);
             // If the reader of stdout is gone, the member must still be added.
             let line = inline(format!("{} {what}", self.name)) + "\n";
-            let _nobody_reads = output::now(line.as_bytes())?;
+            output::offer(self.called, line.as_bytes())?;
         }
         Ok(())
     }

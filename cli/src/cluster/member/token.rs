@@ -75,9 +75,9 @@ impl fmt::Display for Invitation {
 }
 
 impl FromStr for Invitation {
-    type Err = String;
+    type Err = Failure;
 
-    fn from_str(token: &str) -> Result<Self, String> {
+    fn from_str(token: &str) -> Result<Self, Failure> {
         let whole = token.rsplit_once(',').filter(|(text, sum)| {
             u32::from_str_radix(sum, 16).is_ok_and(|sum| sum == checksum(text))
         });
@@ -87,8 +87,9 @@ impl FromStr for Invitation {
             (Some(KIND), Some(Ok(cluster_id))) => {
                 Ok(Self { cluster_id, endpoints: words.map(str::to_owned).collect() })
             }
-            _ => Err("the token is not one that `kvctl member token` printed, or is incomplete"
-                .to_owned()),
+            _ => Err(Failure::bad_args(
+                "the token is not one that `kvctl member token` printed, or is incomplete",
+            )),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use anyhow::{Context as _, anyhow};
 use serde_json::Value;
 
 use super::Context;
@@ -10,22 +11,22 @@ use crate::failure::Failure;
 
 /// Reads the server and the certificates of the file's current context.
 pub(crate) fn kubeconfig(file: &Path) -> Result<Context, Failure> {
-    let text = fs::read_to_string(file).map_err(|error| error.to_string());
+    let text = fs::read_to_string(file).map_err(anyhow::Error::from);
     let context = text.and_then(|text| parse(&text, file.parent().unwrap_or(file)));
     context.map_err(|reason| Failure::error(format!("{}: {reason}", file.display())))
 }
 
 /// As for kubectl, the paths in the file begin at its `folder`.
-fn parse(text: &str, folder: &Path) -> Result<Context, String> {
-    let config: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+fn parse(text: &str, folder: &Path) -> anyhow::Result<Context> {
+    let config: Value = serde_saphyr::from_str(text)?;
     let context = entry(&config, "context", &config["current-context"])?;
     let cluster = entry(&config, "cluster", &context["cluster"])?;
     let user = entry(&config, "user", &context["user"])?;
     let file = |entry: &Value, key: &str| match entry.get(format!("{key}-data")) {
-        Some(_) => Err(format!("{key}-data: save it in a file, and name that with {key}")),
+        Some(_) => Err(anyhow!("{key}-data: save it in a file, and name that with {key}")),
         None => Ok(entry[key].as_str().map(|path| folder.join(path).display().to_string())),
     };
-    let server = cluster["server"].as_str().ok_or("no cluster has a server")?;
+    let server = cluster["server"].as_str().context("no cluster has a server")?;
     Ok(Context::new([
         ("endpoints", Some(server.to_owned())),
         ("cacert", file(cluster, "certificate-authority")?),
@@ -35,15 +36,15 @@ fn parse(text: &str, folder: &Path) -> Result<Context, String> {
 }
 
 /// The entry of a kind with this name. Without a name, it is the only one, or null if there is none.
-fn entry<'a>(config: &'a Value, kind: &str, name: &Value) -> Result<&'a Value, String> {
+fn entry<'a>(config: &'a Value, kind: &str, name: &Value) -> anyhow::Result<&'a Value> {
     let all = config[format!("{kind}s")].as_array().map_or(&[][..], Vec::as_slice);
     match (name.as_str().unwrap_or_default(), all) {
         ("", []) => Ok(&Value::Null),
         ("", [only]) => Ok(&only[kind]),
-        ("", _) => Err(format!("there are several {kind}s: choose one by current-context")),
+        ("", _) => Err(anyhow!("there are several {kind}s: choose one by current-context")),
         (name, _) => {
             let found = all.iter().find(|entry| entry["name"] == name);
-            found.map(|entry| &entry[kind]).ok_or_else(|| format!("there is no {kind} {name:?}"))
+            found.map(|entry| &entry[kind]).with_context(|| format!("there is no {kind} {name:?}"))
         }
     }
 }
@@ -54,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_current_context_chooses_among_clusters() {
-        let read = |text: &str| parse(text, Path::new("/kube"));
+        let read = |text: &str| parse(text, Path::new("/kube")).map_err(|error| error.to_string());
         let one = "clusters:\n- {name: a, cluster: {server: 'https://a:1', certificate-authority: ca.crt}}\n";
         assert_eq!(read(one).unwrap().variable("CACERT").unwrap(), "/kube/ca.crt");
         assert!(read(&one.replace("authority", "authority-data")).unwrap_err().contains("a file"));

@@ -40,24 +40,23 @@ struct Container {
 /// of etcd's own health check are used.
 pub(crate) fn kubernetes(folder: &Path) -> Result<Context, Failure> {
     let manifest = folder.join("manifests/kube-apiserver.yaml");
-    let failed = |reason: String| Failure::error(format!("{}: {reason}", manifest.display()));
+    let failed =
+        |reason: anyhow::Error| Failure::error(format!("{}: {reason}", manifest.display()));
     match fs::read_to_string(&manifest) {
         Ok(text) => from_manifest(&text).map_err(failed),
         Err(error) if error.kind() == ErrorKind::NotFound => from_certificates(folder),
-        Err(error) => Err(failed(error.to_string())),
+        Err(error) => Err(failed(error.into())),
     }
 }
 
-fn from_manifest(text: &str) -> Result<Context, String> {
-    let pod: Pod = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+fn from_manifest(text: &str) -> anyhow::Result<Context> {
+    let pod: Pod = serde_saphyr::from_str(text)?;
     let containers = pod.spec.containers.into_iter();
     let words: Vec<String> = containers.flat_map(|one| [one.command, one.args].concat()).collect();
     let value = |flag: &str| words.iter().find_map(|word| word.strip_prefix(flag));
     let context = Context::new(FLAGS.map(|(flag, name)| (name, value(flag).map(str::to_owned))));
-    match context.endpoints() {
-        "" => Err("no container has the flag --etcd-servers".to_owned()),
-        _ => Ok(context),
-    }
+    anyhow::ensure!(!context.endpoints().is_empty(), "no container has the flag --etcd-servers");
+    Ok(context)
 }
 
 fn from_certificates(folder: &Path) -> Result<Context, Failure> {

@@ -136,11 +136,11 @@ impl Contexts {
         })
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
-        let contexts: Self = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        let contexts: Self = serde_saphyr::from_str(text)?;
         let names = contexts.contexts.values().flat_map(|context| context.0.keys());
         match names.into_iter().find(|name| !SETTINGS.contains(&name.as_str())) {
-            Some(name) => Err(format!("a context has no setting {name:?}")),
+            Some(name) => anyhow::bail!("a context has no setting {name:?}"),
             None => Ok(contexts),
         }
     }
@@ -161,7 +161,7 @@ impl Store {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contexts::default()),
             text => text.map_err(|error| self.failure(&error.to_string()))?,
         };
-        Contexts::parse(&text).map_err(|error| self.failure(&error))
+        Contexts::parse(&text).map_err(|error| self.failure(&error.to_string()))
     }
 
     /// Replaces the file at once, readable only for the user.
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_misspelt_setting_is_an_error() {
-        let error = Contexts::parse("contexts: {a: {endpoint: 'b:1'}}").unwrap_err();
+        let error = Contexts::parse("contexts: {a: {endpoint: 'b:1'}}").unwrap_err().to_string();
         assert!(error.contains("\"endpoint\""), "{error}");
         assert!(Contexts::parse("context: {}").is_err());
         assert!(Contexts::parse("{").is_err());

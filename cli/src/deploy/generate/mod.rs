@@ -23,7 +23,9 @@ use clap::{Args, ValueEnum};
 use kvd_config::Topology;
 
 use super::description::{self, AddressManager, Description, Program};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Outcome;
 
 /// The check of balancers and of hosts that hold virtual addresses: it excludes members that are learners, without a
@@ -42,7 +44,7 @@ pub(super) enum Kubeadm {
     V1beta4,
 }
 
-/// Command-line arguments.
+/// Generate files for systemd, static pods and kubeadm
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -64,8 +66,11 @@ pub(crate) struct Generate {
     files: Vec<PathBuf>,
 }
 
-impl Generate {
-    pub(crate) fn run(&self) -> Result<Outcome, Failure> {
+impl Run for Generate {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, _: &Global) -> Result<Outcome, Failure> {
         let failed = |path: &Path, error: &dyn std::fmt::Display| {
             Failure::error(format!("{}: {error}", path.display()))
         };

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use crate::connect::encryption::connect;
 use crate::failure::Failure;
-use crate::global::{Format, Global};
-use crate::output::{Outcome, terminal};
+use crate::global::Global;
+use crate::output::{Format, Outcome, terminal};
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 
@@ -39,7 +39,7 @@ struct Shown<'a> {
 
 impl Inspect {
     pub(super) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Json])?;
+        global.printer.allow(&[Format::Simple, Format::Json])?;
         let mut found = Vec::new();
         for from in &self.from {
             let certificates = match from.strip_prefix("https://") {
@@ -52,7 +52,7 @@ impl Inspect {
         let now = now();
         let shown: Vec<Shown<'_>> =
             found.iter().map(|(from, certificate)| Shown::of(from, certificate, now)).collect();
-        Ok(Outcome::printed(if global.format != Format::Simple {
+        Ok(Outcome::printed(if global.printer.format != Format::Simple {
             terminal::json(serde_json::to_string(&shown).unwrap_or_default()) + "\n"
         } else {
             shown.iter().map(Shown::to_text).collect()

@@ -10,11 +10,12 @@ use kvd_tls::issue::Order;
 
 use self::vault::Vault;
 use super::description::{API_SERVERS, Description, GATEWAY, HELP, Member, Mode, PEER_NAME};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Outcome;
 
-/// Command-line arguments.
+/// Make, rotate, revoke and inspect certificates
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -79,8 +80,11 @@ struct Revoke {
     certificates: Vec<PathBuf>,
 }
 
-impl Tls {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Tls {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         if global.member.is_some() && !matches!(self.action, Action::Inspect(_)) {
             return Err(Failure::bad_args(
                 "--member chooses a connection; for the files of one member, use `rotate --only`",

@@ -1,6 +1,5 @@
 //! `check datascale`: how much memory a member needs for data of a known size.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use kvd_client::Client;
@@ -34,9 +33,7 @@ pub(super) async fn run(
         "Start data scale check for work load [{writes} key-value pairs, {bytes} bytes per key-value, \
          {clients} concurrent clients].\n"
     );
-    if let ControlFlow::Break(outcome) = output::now(begun.as_bytes())? {
-        return Ok(outcome);
-    }
+    output::now(global.called, begun.as_bytes())?;
     let load = Load {
         prefix: prefix.to_owned(),
         key_bytes: BYTES.0,
@@ -60,7 +57,8 @@ pub(super) async fn run(
 async fn memory_bytes(global: &Global, client: &Client) -> Option<f64> {
     let endpoint = global.options.endpoints.first()?;
     let client = client.at(endpoint).ok()?;
-    let text = timeout(PATIENCE, metrics::read(global, &client, endpoint)).await.ok()?.ok()?;
+    let text =
+        timeout(PATIENCE, metrics::read(&global.encryption, &client, endpoint)).await.ok()?.ok()?;
     // No process has no memory.
     metrics::value(&text, METRIC).filter(|bytes| *bytes > 0.0)
 }

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -95,7 +94,7 @@ impl Load {
     pub(super) async fn run(self, global: &Global, clients: usize) -> Result<Figures, Failure> {
         let (load, next) = (Arc::new(self), Arc::new(AtomicU64::new(0)));
         let figures = Arc::new(Mutex::new(Figures::default()));
-        let (begun, progress) = (Instant::now(), Arc::new(Progress::new("writing")));
+        let (begun, progress) = (Instant::now(), Arc::new(Progress::new(global.called, "writing")));
         let mut writers = JoinSet::new();
         for _ in 0..clients {
             let client = global.client()?;
@@ -105,11 +104,14 @@ impl Load {
                 while let Some(number) = load.turn(&next, begun).await {
                     progress.items(number, load.all());
                     let sent = Instant::now();
-                    let result = load.write(&client, number).await;
+                    let value = Bytes::from(vec![0; load.value_bytes]);
+                    let result = client.put(load.key(number), value).await;
                     let mut figures = figures.lock().unwrap_or_else(PoisonError::into_inner);
                     match result {
-                        Ok(()) => figures.note(sent.elapsed().as_secs_f64()),
-                        Err(text) => *figures.errors.entry(text).or_default() += 1,
+                        Ok(_) => figures.note(sent.elapsed().as_secs_f64()),
+                        Err(error) => {
+                            *figures.errors.entry(Failure::from(error).text).or_default() += 1
+                        }
                     }
                 }
             });
@@ -140,12 +142,6 @@ impl Load {
             sleep_until(due).await;
         }
         Some(number)
-    }
-
-    async fn write(&self, client: &Client, number: u64) -> Result<(), String> {
-        let value = Bytes::from(vec![0; self.value_bytes]);
-        let written = client.put(self.key(number), value).await;
-        written.map(drop).map_err(|error| Failure::from(error).text)
     }
 
     /// Keys spread over the whole prefix, and no two are equal.

@@ -10,6 +10,7 @@ use kvd_client::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, Ran
 use kvd_client::{Client, prefix_end};
 
 use self::load::{Figures, Load, Size};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::{Outcome, shell};
@@ -68,8 +69,11 @@ struct Options {
     auto_defrag: bool,
 }
 
-impl Check {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for Check {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         match self.command {
             CheckCommand::Perf { options, prefix, .. } => {
                 perf::run(global, &options, &prefix).await

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use kvd_client::Client;
 
 use super::{Finding, advice, clusters, problem};
+use crate::connect::diagnosis;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::inspect::clock::Clock;
@@ -36,12 +37,23 @@ pub(super) async fn examine(global: &Global) -> Result<Vec<Finding>, Failure> {
     let client = global.client()?.with_timeout(global.options.request_timeout.min(PATIENCE));
     let endpoints = view.rows.iter().map(|row| &row.endpoint).chain(&global.options.endpoints);
     let clusters = clusters::examine(&client, endpoints.map(String::as_str).collect());
-    let (clusters, times) = tokio::join!(clusters, times(&client, &view));
-    Ok([clusters, findings(&view), clocks(&times)].concat())
+    let (clusters, times, refused) =
+        tokio::join!(clusters, times(&client, &view), refused(global, &view));
+    Ok([clusters, findings(&view, &refused), clocks(&times)].concat())
+}
+
+/// The endpoints of the members that do not answer because a certificate is refused.
+async fn refused<'a>(global: &Global, view: &'a View) -> Vec<&'a str> {
+    let examine = async |row: &'a Row| {
+        let is_refused = diagnosis::refuses_certificate(&row.endpoint, &global.encryption).await;
+        is_refused.then_some(row.endpoint.as_str())
+    };
+    let silent = view.rows.iter().filter(|row| row.state.is_err());
+    join_all(silent.map(examine)).await.into_iter().flatten().collect()
 }
 
 /// All findings, the most urgent first.
-fn findings(view: &View) -> Vec<Finding> {
+fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
     let mut findings = Vec::new();
     if view.leader.is_none() && view.has_answer() {
         findings.push(problem(
@@ -49,7 +61,7 @@ fn findings(view: &View) -> Vec<Finding> {
             "start the members that do not answer, or check the network between them",
         ));
     }
-    findings.extend(view.rows.iter().filter_map(silent));
+    findings.extend(view.rows.iter().filter_map(|row| silent(row, refused)));
     findings.extend(alarms(view));
     findings.extend(peer_ports(view));
     // Without a leader, what members say about the rest is out of date.
@@ -67,9 +79,9 @@ fn findings(view: &View) -> Vec<Finding> {
     findings
 }
 
-fn silent(row: &Row) -> Option<Finding> {
+fn silent(row: &Row, refused: &[&str]) -> Option<Finding> {
     let reason = terminal::key(row.state.as_ref().err()?.as_bytes());
-    let remedy = match reason.contains("certificate") {
+    let remedy = match refused.contains(&row.endpoint.as_str()) {
         true => {
             "`kvctl tls inspect` with its address shows its certificate; `kvctl tls rotate --only` with its name makes a new one"
         }
@@ -308,7 +320,7 @@ mod tests {
 
     /// The findings without their remedies.
     fn found(view: &View) -> Vec<String> {
-        findings(view).into_iter().map(|finding| finding.what).collect()
+        findings(view, &[]).into_iter().map(|finding| finding.what).collect()
     }
 
     #[test]
@@ -337,7 +349,7 @@ mod tests {
             found(&view),
             ["alarm NOSPACE on m2", "2 members survive no more failures than 1"]
         );
-        assert!(!findings(&view)[1].is_problem);
+        assert!(!findings(&view, &[])[1].is_problem);
     }
 
     #[test]
@@ -356,9 +368,16 @@ mod tests {
         }
         assert_eq!(found(&view), [""; 0], "clients need no certificate either");
         view.rows.iter_mut().for_each(|row| row.endpoint = row.endpoint.replace("http", "https"));
-        let [open, shared] = findings(&view).try_into().unwrap();
+        let [open, shared] = findings(&view, &[]).try_into().unwrap();
         assert!(open.is_problem && open.what.starts_with("the peer port of m2 cannot"));
         assert!(!shared.is_problem && shared.what.starts_with("the peer port of m1 may"));
+    }
+
+    #[test]
+    fn only_a_refused_certificate_is_to_be_replaced() {
+        let row = row(1, Err("the text may say certificate".to_owned()));
+        assert!(silent(&row, &[]).unwrap().remedy.starts_with("start it"));
+        assert!(silent(&row, &[&row.endpoint]).unwrap().remedy.contains("kvctl tls rotate"));
     }
 
     #[test]

@@ -13,9 +13,10 @@ use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global, bounded};
-use crate::output::{Outcome, own_json};
+use crate::global::{Global, bounded};
+use crate::output::{Format, Outcome, own_json};
 use crate::survey::{Reader, View};
 use crate::system::Signals;
 
@@ -41,21 +42,23 @@ pub(crate) struct Top {
     interval: String,
 }
 
-impl Top {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Own])?;
+impl Run for Top {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Own])?;
         let pause = bounded(&self.interval)?;
         if pause < INTERVAL_MIN {
             return Err(Failure::bad_args(format!("--interval must be at least {INTERVAL_MIN:?}")));
         }
         let has_screen = stdin().is_terminal() && stdout().is_terminal();
-        if self.once || global.format != Format::Simple || !has_screen {
+        if self.once || global.printer.format != Format::Simple || !has_screen {
             return once(global, views(Reader::new(global)?, pause)).await;
         }
         let mut signals = Signals::new()?;
         let pages = views(Reader::new(global)?, pause).map(|view| text::lines(&view));
-        let shown = screen::show(pages, &mut signals).await;
-        shown.map_err(|error| Failure::error(error.to_string()))?;
+        screen::show(pages, &mut signals).await?;
         Ok(Outcome::printed(""))
     }
 }
@@ -78,7 +81,7 @@ async fn once(global: &Global, views: impl Stream<Item = View>) -> Result<Outcom
     if view.has_answer() {
         view = views.next().await.unwrap_or(view);
     }
-    let printed = match global.format {
+    let printed = match global.printer.format {
         Format::Own => own_json::line(&view.json()),
         _ => text::lines(&view).into_iter().map(|line| line.text + "\n").collect(),
     };

@@ -13,10 +13,11 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use self::waterfall::{Step, Traced};
 use super::clock::Clock;
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
-use crate::global::{Format, Global};
+use crate::global::Global;
 use crate::keys::put;
-use crate::output::Outcome;
+use crate::output::{Format, Outcome};
 use crate::system::now;
 
 /// How long a member may take to apply the write after it was answered.
@@ -47,9 +48,12 @@ enum TracedRequest {
     Put(put::Write),
 }
 
-impl Trace {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        global.allow(&[Format::Simple, Format::Own])?;
+impl Run for Trace {
+    const NEEDS: Needs = Needs::Answer;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple, Format::Own])?;
         let TracedRequest::Put(write) = self.request;
         let request = write.request(|| Ok(None))?;
         let client = global.client()?;
@@ -78,9 +82,9 @@ impl Trace {
         let leader = members.iter().find(|member| member.id == leader);
         let leader = leader.map(|leader| leader.name.clone());
         let traced = Traced { revision, took, leader, steps };
-        let stdout = match global.format {
+        let stdout = match global.printer.format {
             Format::Own => traced.json(),
-            _ => traced.text(|name| global.shown().key(name.as_bytes())),
+            _ => traced.text(|name| global.printer.shown().key(name.as_bytes())),
         };
         Ok(Outcome { stdout, stderr, code: 0 })
     }

@@ -14,7 +14,9 @@ use clap::Args;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use super::orders::{Order, now};
+use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Outcome;
 use crate::system::{ending, not_started};
 
@@ -25,8 +27,9 @@ const LAST_WORDS: Duration = Duration::from_secs(2);
 /// Pause between two checks whether a group is gone.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Command-line arguments, given by kvctl.
+/// Internal: stops a command of `lock` or `elect` in time
 #[derive(Args)]
+#[command(hide = true)]
 pub(crate) struct Guard {
     /// The pipes for orders and for the report, and the command
     #[arg(last = true)]
@@ -41,15 +44,17 @@ enum Event {
     Ended(io::Result<ExitStatus>),
 }
 
-impl Guard {
-    pub(crate) fn run(self) -> Result<Outcome, Failure> {
+impl Run for Guard {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, _: &Global) -> Result<Outcome, Failure> {
         let [orders, report, program, arguments @ ..] = self.arguments.as_slice() else {
             return Err(Failure::bad_args("lock and elect run this"));
         };
-        let failed = |error: io::Error| Failure::error(error.to_string());
         let pipe = |pipe: &OsString| Path::new("/proc/self/fd").join(pipe);
-        let orders = File::open(pipe(orders)).map_err(failed)?;
-        let mut report = File::options().write(true).open(pipe(report)).map_err(failed)?;
+        let orders = File::open(pipe(orders))?;
+        let mut report = File::options().write(true).open(pipe(report))?;
         let (sender, events) = sync_channel(16);
         let heard = sender.clone();
         std::thread::spawn(move || listen(orders, &heard));
@@ -69,7 +74,7 @@ impl Guard {
         // If this fails, kvctl is gone; the guard learns that from the other pipe.
         let _heard = writeln!(report, "{}", group.as_raw_nonzero());
         std::thread::spawn(move || sender.send(Event::Ended(child.wait())));
-        let status = attend(group, first, &events).map_err(failed)?;
+        let status = attend(group, first, &events)?;
         if status.success() {
             return Ok(Outcome::printed(""));
         }

@@ -8,7 +8,7 @@ pub(crate) mod guard;
 mod orders;
 
 use std::ffi::OsString;
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -42,11 +42,10 @@ pub(crate) async fn run(
     environment: &[(&str, OsString)],
     command: &[OsString],
 ) -> Result<Outcome, Failure> {
-    let failed = |error: std::io::Error| Failure::error(error.to_string());
-    let (orders, mut writer) = std::io::pipe().map_err(failed)?;
-    let (reports, report) = std::io::pipe().map_err(failed)?;
+    let (orders, mut writer) = io::pipe()?;
+    let (reports, report) = io::pipe()?;
     for inherited in [orders.as_fd(), report.as_fd()] {
-        fcntl_setfd(inherited, FdFlags::empty()).map_err(|error| failed(error.into()))?;
+        fcntl_setfd(inherited, FdFlags::empty()).map_err(io::Error::from)?;
     }
     // The program that is running, even if its file has been replaced.
     let mut program = Command::new("/proc/self/exe");
@@ -54,15 +53,15 @@ pub(crate) async fn run(
     program.arg(guard::NAME).arg("--").args(pipes).args(command);
     // A separate group, because kvctl receives the keyboard's interrupts and forwards them.
     program.envs(environment.iter().map(|(name, value)| (name, value))).process_group(0);
-    until(held_until(), ttl).write(&mut writer).map_err(failed)?;
-    let mut guard = program.spawn().map_err(failed)?;
+    until(held_until(), ttl).write(&mut writer)?;
+    let mut guard = program.spawn()?;
     drop((orders, report));
     let ended = tokio::task::spawn_blocking(move || {
         let status = guard.wait()?;
         let mut group = String::new();
         // All writers have ended, so this does not wait.
         let _unread = BufReader::new(reports).read_line(&mut group);
-        Ok((status, group.trim().parse().ok().and_then(Pid::from_raw)))
+        io::Result::Ok((status, group.trim().parse().ok().and_then(Pid::from_raw)))
     });
     let mut ended = std::pin::pin!(ended);
     let mut lost = std::pin::pin!(lost);
@@ -72,8 +71,7 @@ pub(crate) async fn run(
     loop {
         let order = tokio::select! {
             status = ended.as_mut() => {
-                let status = status.map_err(|error| Failure::error(error.to_string()))?;
-                let (status, group) = status.map_err(failed)?;
+                let (status, group) = status??;
                 // If the guard was killed, it has not ended the group.
                 if let (None, Some(group)) = (status.code(), group) {
                     guard::kill(group);

@@ -9,13 +9,13 @@ use kvd_client::proto::mvccpb::Event;
 use crate::compat::quote::quote;
 use crate::system::{ending, not_started};
 
-/// Runs the command and waits for it. The error is a line for stderr.
+/// Runs the command and waits for it. Returns a line for stderr if it fails.
 pub(super) async fn execute(
     program: &OsStr,
     arguments: &[OsString],
     revision: i64,
     event: &Event,
-) -> Result<(), String> {
+) -> Option<String> {
     let kv = event.kv.clone().unwrap_or_default();
     let mut command = Command::new(program);
     command
@@ -27,12 +27,12 @@ pub(super) async fn execute(
     // On a blocking thread, so that the connection stays alive meanwhile.
     let status = tokio::task::spawn_blocking(move || command.status()).await;
     let reason = match status {
-        Ok(Ok(status)) if status.success() => return Ok(()),
+        Ok(Ok(status)) if status.success() => return None,
         Ok(Ok(status)) => ending(status),
         Ok(Err(error)) => not_started(program, &error),
         Err(error) => error.to_string(),
     };
     let quoted = [program].into_iter().chain(arguments.iter().map(OsString::as_os_str));
     let quoted: Vec<String> = quoted.map(|word| quote(word.as_bytes())).collect();
-    Err(format!("command [{}] error ({reason})", quoted.join(" ")))
+    Some(format!("command [{}] error ({reason})", quoted.join(" ")))
 }

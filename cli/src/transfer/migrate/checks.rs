@@ -100,7 +100,7 @@ pub(super) async fn history(old: &Side, new: &Side) -> Result<(i64, bool), Failu
 
 /// Compares the history without changing a cluster.
 pub(super) async fn hashes(old: &Side, new: &Side) -> Result<History, Failure> {
-    let _progress = Progress::new("comparing the history of both clusters");
+    let _progress = Progress::new(old.called, "comparing the history of both clusters");
     let (revision, ours, theirs) = loop {
         // In this order, because both grow.
         let revision = new.revision().await?;

@@ -260,7 +260,7 @@ async fn repeat_compaction(
 
 /// Reports how far behind the new cluster is.
 async fn tell(old: &Side, copier: &Copier<'_>) -> Result<Infallible, Failure> {
-    let (progress, is_terminal) = (Progress::new("copying"), stderr().is_terminal());
+    let (progress, is_terminal) = (Progress::new(old.called, "copying"), stderr().is_terminal());
     let (mut polls, mut was_behind) = (0, false);
     loop {
         let revision = old.revision().await?;

@@ -35,13 +35,13 @@ use kvd_client::{Discovery, Options};
 
 use self::side::Side;
 use self::storage::Storage;
-use crate::command::no_dry_run;
+use crate::command::{DryRun, Needs, Run, no_dry_run};
 use crate::connect::encryption::{Encryption, EncryptionArgs};
 use crate::failure::Failure;
 use crate::global::{Global, credentials};
 use crate::output::Outcome;
 
-/// Command-line arguments.
+/// Move a running cluster of etcd into kvd, or back; or change the storage version of a stopped etcd
 #[derive(Args)]
 #[command(disable_help_subcommand = true, arg_required_else_help = true)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -119,18 +119,13 @@ struct Target {
     to_key: Option<String>,
 }
 
-impl Migrate {
-    /// `follow` has its own dry run; the other steps have none.
-    pub(crate) async fn preview(self, global: &Global) -> Result<Outcome, Failure> {
-        match self.command {
-            Some(MigrateCommand::Follow { .. }) => self.run(global).await,
-            _ => Err(no_dry_run()),
-        }
-    }
+impl Run for Migrate {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Own(|it, global| Box::pin(it.preview(global)));
 
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        let Some(command) = self.command else { return self.storage.run() };
-        let old = Side::new("old", global.options.clone())?;
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        let Some(command) = self.command else { return self.storage.run(global.called) };
+        let old = Side::new(global.called, "old", global.options.clone())?;
         match command {
             MigrateCommand::Save { file } => save::run(&old, &file).await,
             MigrateCommand::Follow { to, dry_run: true } => {
@@ -149,9 +144,22 @@ impl Migrate {
     }
 }
 
+impl Migrate {
+    /// `follow` has its own dry run; the other steps have none.
+    async fn preview(self, global: &Global) -> Result<Outcome, Failure> {
+        match self.command {
+            Some(MigrateCommand::Follow { .. }) => self.run(global).await,
+            Some(
+                MigrateCommand::Save { .. } | MigrateCommand::Switch { .. } | MigrateCommand::Undo,
+            )
+            | None => Err(no_dry_run()),
+        }
+    }
+}
+
 impl Target {
     fn side(self, global: &Global) -> Result<Side, Failure> {
-        Side::new("new", self.options(global)?)
+        Side::new(global.called, "new", self.options(global)?)
     }
 
     fn options(self, global: &Global) -> Result<Options, Failure> {

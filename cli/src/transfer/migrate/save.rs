@@ -15,12 +15,12 @@ pub(super) async fn run(old: &Side, path: &Path) -> Result<Outcome, Failure> {
     let endpoint = old.endpoint().await?;
     if old.exactly_once().await?.is_some() {
         // kvd notes in its snapshots how much time leases have left.
-        save(&old.client, &endpoint, path).await?;
+        save(old.called, &old.client, &endpoint, path).await?;
     } else {
         let mut plain = OsString::from(path);
         plain.push(".plain");
         let plain = PathBuf::from(plain);
-        save(&old.client, &endpoint, &plain).await?;
+        save(old.called, &old.client, &endpoint, &plain).await?;
         let noted = note(old, &plain, path).await;
         let removed = fs::remove_file(&plain);
         noted?;
@@ -30,7 +30,7 @@ pub(super) async fn run(old: &Side, path: &Path) -> Result<Outcome, Failure> {
 }
 
 async fn note(old: &Side, plain: &Path, path: &Path) -> Result<(), Failure> {
-    let _progress = Progress::new("adding the time that leases have left");
+    let _progress = Progress::new(old.called, "adding the time that leases have left");
     // Asked after the snapshot: no lease gets less time than it has.
     let left = leases::left(old).await?;
     let failed = |error: std::io::Error| Failure::error(format!("{}: {error}", path.display()));

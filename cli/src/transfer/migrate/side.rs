@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use super::change::{FIRST_KEY, no_change};
 use super::state::{CLOSED, Doors, MOVED, Mark, NO_WRITES, Rights};
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::output::progress::note;
 use crate::transfer::patience::{Patience, RETRY};
@@ -40,6 +41,8 @@ pub(super) const TOGETHER: usize = 128;
 #[derive(Clone)]
 pub(super) struct Side {
     pub(super) client: Client,
+    /// The name of the program, for lines of progress.
+    pub(super) called: Name,
     /// `old` or `new`.
     name: &'static str,
     /// Whether requests wait for the cluster without a time limit.
@@ -49,10 +52,14 @@ pub(super) struct Side {
 }
 
 impl Side {
-    pub(super) fn new(name: &'static str, mut options: Options) -> Result<Self, Failure> {
+    pub(super) fn new(
+        called: Name,
+        name: &'static str,
+        mut options: Options,
+    ) -> Result<Self, Failure> {
         options.request_timeout = REQUEST;
         let client = Client::lazy(options)?;
-        Ok(Self { client, name, waits_forever: false, is_silent: Arc::default() })
+        Ok(Self { client, called, name, waits_forever: false, is_silent: Arc::default() })
     }
 
     /// This cluster, with requests that outlast any outage.

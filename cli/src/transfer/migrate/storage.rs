@@ -3,12 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use kvd_etcd_files::{EtcdDatabase, StorageVersion};
 
-use crate::cluster::defrag;
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::output::Outcome;
+use crate::system::is_of_kvd;
 use crate::transfer::snapshot::unreadable;
 
 /// The latest version whose storage format is known. It is that of etcd 3.6.
@@ -30,7 +32,7 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    pub(super) fn run(self) -> Result<Outcome, Failure> {
+    pub(super) fn run(self, called: Name) -> Result<Outcome, Failure> {
         let (Some(data_dir), Some(target)) = (&self.data_dir, &self.target_version) else {
             let flags = [
                 ("\"data-dir\"", self.data_dir.is_none()),
@@ -41,40 +43,43 @@ impl Storage {
             let missing = missing.collect::<Vec<_>>().join(", ");
             return Err(Failure::error(format!("required flag(s) {missing} not set")));
         };
-        let target = version(target).map_err(Failure::bad_args)?;
+        let target = version(target).map_err(|error| Failure::bad_args(format!("{error:#}")))?;
         let mut outcome = Outcome::printed("");
-        if defrag::is_of_kvd(data_dir) {
+        if is_of_kvd(data_dir) {
             let line = "nothing to migrate: a data directory of kvd has no storage version of etcd";
             outcome.stderr.push(line.to_owned());
             return Ok(outcome);
         }
-        outcome.stderr = migrate(data_dir, target, self.force)?;
+        outcome.stderr = migrate(called, data_dir, target, self.force)?;
         Ok(outcome)
     }
 }
 
 /// Parses a version. The error is etcdutl's.
-fn version(text: &str) -> Result<StorageVersion, String> {
-    if text.matches('.').count() != 1 {
-        return Err(format!("wrong target version format, expected \"X.Y\", got {text:?}"));
-    }
+fn version(text: &str) -> anyhow::Result<StorageVersion> {
+    let parts = text.split_once('.').filter(|(_, minor)| !minor.contains('.'));
+    let (major, minor) = parts
+        .with_context(|| format!("wrong target version format, expected \"X.Y\", got {text:?}"))?;
     let number = |part: &str| {
-        let invalid = |_| format!("strconv.ParseInt: parsing {part:?}: invalid syntax");
-        part.parse().map_err(invalid)
+        let invalid = format!("strconv.ParseInt: parsing {part:?}: invalid syntax");
+        part.parse().ok().context(invalid).context("failed to parse target version")
     };
-    let (major, minor) = text.split_once('.').unwrap_or_default();
-    let parsed =
-        number(major).and_then(|major| Ok(StorageVersion { major, minor: number(minor)? }));
-    let version = parsed.map_err(|error| format!("failed to parse target version: {error}"))?;
-    if version < StorageVersion::V3_5 {
-        return Err(format!("target version \"{version}\" not supported. Minimal \"3.5\""));
-    }
+    let version = StorageVersion { major: number(major)?, minor: number(minor)? };
+    ensure!(
+        version >= StorageVersion::V3_5,
+        "target version \"{version}\" not supported. Minimal \"3.5\""
+    );
     Ok(version)
 }
 
 /// Returns lines for stderr, where etcdutl logs.
-fn migrate(data_dir: &Path, target: StorageVersion, force: bool) -> Result<Vec<String>, Failure> {
-    let failed = |error| unreadable(&data_dir.join("member/snap/db"), &error);
+fn migrate(
+    called: Name,
+    data_dir: &Path,
+    target: StorageVersion,
+    force: bool,
+) -> Result<Vec<String>, Failure> {
+    let failed = |error| unreadable(called, &data_dir.join("member/snap/db"), &error);
     let database = EtcdDatabase::open(data_dir).map_err(failed)?;
     let current = database.version().map_err(failed)?;
     let current = current.ok_or_else(|| Failure {
@@ -91,14 +96,14 @@ fn migrate(data_dir: &Path, target: StorageVersion, force: bool) -> Result<Vec<S
             lines.push(format!("normal migrate failed, trying with force: {reason}"));
             lines.push(format!("forcefully set storage version: {target}"));
         }
-        Err(reason) => return Err(Failure::error(reason)),
+        Err(reason) => return Err(reason),
     }
     database.set_version(target).map_err(|error| Failure::error(format!("{error:#}")))?;
     Ok(lines)
 }
 
 /// Whether the formats of both versions, and of all between them, are known.
-fn check(current: StorageVersion, target: StorageVersion) -> Result<(), String> {
+fn check(current: StorageVersion, target: StorageVersion) -> Result<(), Failure> {
     let problem = if current.major != target.major {
         "changing major storage version is not supported".to_owned()
     } else if target > LATEST.max(current) {
@@ -110,5 +115,5 @@ fn check(current: StorageVersion, target: StorageVersion) -> Result<(), String> 
     } else {
         return Ok(());
     };
-    Err(format!("cannot create migration plan: {problem}"))
+    Err(Failure::error(format!("cannot create migration plan: {problem}")))
 }

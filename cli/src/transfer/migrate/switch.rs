@@ -47,7 +47,7 @@ pub(super) async fn run(
         }
         wait_until_ready(old, new).await?;
     }
-    let _progress = Progress::new("waiting until the new cluster has taken over");
+    let _progress = Progress::new(old.called, "waiting until the new cluster has taken over");
     let begun = Instant::now();
     let revision = match timeout(patience, take_over(old, is_open)).await {
         Ok(Ok(revision)) => revision,

@@ -50,7 +50,8 @@ impl V2 {
                 return Self::Empty;
             }
             let listed = async {
-                metrics::get(global, &old.client.at(&endpoint)?, &endpoint, "/v2/keys/").await
+                metrics::get(&global.encryption, &old.client.at(&endpoint)?, &endpoint, "/v2/keys/")
+                    .await
             };
             found = match timeout(TIMEOUT, listed).await.unwrap_or_else(|late| Err(late.into())) {
                 Ok(text) => return Self::parse(&text),

@@ -1,6 +1,5 @@
 //! Copies from one cluster to another: first the differences, then every change.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use super::changes::{Change, groups, of_events};
 use super::cursor::Cursor;
 use super::keys::{Mapping, Progress, Step, is_mark, marks, step};
 use super::leases::Leases;
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::output::{self, Outcome, progress};
 use crate::transfer::patience::Patience;
@@ -23,6 +23,7 @@ const TELL: Duration = Duration::from_secs(30);
 
 /// A mirror that runs.
 pub(super) struct Copier {
+    called: Name,
     source: Client,
     destination: Client,
     mapping: Mapping,
@@ -45,12 +46,11 @@ enum End {
     CaughtUp,
     /// The clusters must be compared.
     Unclear,
-    /// The reader of the output has closed the pipe.
-    Closed(Outcome),
 }
 
 impl Copier {
     pub(super) async fn new(
+        called: Name,
         source: Client,
         destination: Client,
         mapping: Mapping,
@@ -76,6 +76,7 @@ impl Copier {
         let leases = with_leases.then(|| Leases::new(source.clone(), destination.clone()));
         let (is_continued, told) = (found.is_some(), Instant::now());
         Ok(Self {
+            called,
             source,
             destination,
             mapping,
@@ -95,7 +96,7 @@ impl Copier {
     pub(super) async fn run(mut self, from: Option<i64>, once: bool) -> Result<Outcome, Failure> {
         let latest = identify(&self.source, self.mapping.source().0).await?.1;
         let until = once.then_some(latest);
-        self.shown = once.then(|| progress::Progress::new("comparing the clusters"));
+        self.shown = once.then(|| progress::Progress::new(self.called, "comparing the clusters"));
         let mut is_unclear = match &mut self.leases {
             Some(leases) if self.is_continued => insist(async || leases.adopt().await).await?,
             _ => false,
@@ -113,7 +114,6 @@ impl Copier {
                 }
                 End::Unclear => is_unclear = true,
                 End::CaughtUp => return Ok(Outcome::printed(format!("{}\n", self.total))),
-                End::Closed(outcome) => return Ok(outcome),
             }
         }
     }
@@ -216,8 +216,8 @@ impl Copier {
             let update = tokio::select! {
                 update = watch.next() => update,
                 _ = looks.tick() => {
-                    if let Some(end) = self.look().await? {
-                        return Ok(end);
+                    if self.look().await? {
+                        return Ok(End::Unclear);
                     }
                     // Changes of other keys also count as copied, so that compaction does not matter.
                     watch.request_progress();
@@ -241,20 +241,18 @@ impl Copier {
         Ok(End::CaughtUp)
     }
 
-    /// Renews leases, and reports the number of copied changes.
-    async fn look(&mut self) -> Result<Option<End>, Failure> {
+    /// Renews leases, and reports the number of copied changes. Returns whether the clusters must be compared.
+    async fn look(&mut self) -> Result<bool, Failure> {
         if let Some(leases) = &mut self.leases
             && insist(async || leases.renew().await).await?
         {
-            return Ok(Some(End::Unclear));
+            return Ok(true);
         }
         if self.told.elapsed() >= TELL {
             self.told = Instant::now();
-            if let ControlFlow::Break(end) = output::now(format!("{}\n", self.total).as_bytes())? {
-                return Ok(Some(End::Closed(end)));
-            }
+            output::now(self.called, format!("{}\n", self.total).as_bytes())?;
         }
-        Ok(None)
+        Ok(false)
     }
 
     async fn copy(&mut self, changes: Vec<Change>, revision: i64) -> Result<(), Error> {

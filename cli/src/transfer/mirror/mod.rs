@@ -17,6 +17,7 @@ use kvd_client::{Client, Discovery, Options};
 
 use self::copier::Copier;
 use self::keys::Mapping;
+use crate::command::{DryRun, Needs, Run};
 use crate::connect::encryption::{Encryption, EncryptionArgs};
 use crate::failure::Failure;
 use crate::global::{Global, credentials};
@@ -90,8 +91,11 @@ struct Destination {
     dest_password: Option<String>,
 }
 
-impl MakeMirror {
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+impl Run for MakeMirror {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let [endpoints] = self.arguments.as_slice() else {
             return Err(Failure::bad_args("make-mirror takes one destination argument"));
         };
@@ -111,7 +115,14 @@ impl MakeMirror {
         let mapping = Mapping::new(self.prefix, to);
         let destination = self.destination.client(global, endpoints)?;
         let ops_max = usize::try_from(self.max_txn_ops).unwrap_or(usize::MAX);
-        let copier = Copier::new(global.client()?, destination, mapping, ops_max, !self.no_leases);
+        let copier = Copier::new(
+            global.called,
+            global.client()?,
+            destination,
+            mapping,
+            ops_max,
+            !self.no_leases,
+        );
         copier.await?.run(Some(self.rev).filter(|rev| *rev > 1), self.once).await
     }
 }

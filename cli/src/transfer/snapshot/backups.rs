@@ -7,10 +7,11 @@ use clap::Args;
 use humantime::format_rfc3339_millis;
 use kvd_backup::{Key, Location, Moment, Recovered, Repository, Request};
 
+use super::listing;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::progress::Progress;
-use crate::output::{OWN_FORMATS, Outcome, Reply};
+use crate::output::{OWN_FORMATS, Outcome};
 
 /// Whether this names a location with backups, and not a file.
 pub(super) fn is_location(file: &Path) -> bool {
@@ -22,12 +23,12 @@ pub(super) async fn list(
     location: &Path,
     key_file: Option<&Path>,
 ) -> Result<Outcome, Failure> {
-    global.allow(&OWN_FORMATS)?;
+    global.printer.allow(&OWN_FORMATS)?;
     let histories = async { open(location, key_file)?.histories().await }.await.map_err(failure)?;
     let lacking = histories.iter().filter(|(_, spans)| spans.is_empty());
     let stderr = lacking.map(|(id, _)| format!("Warning: history {id} has no snapshot")).collect();
-    let spans = histories.into_iter().flat_map(|(_, spans)| spans).collect();
-    Ok(Outcome { stderr, ..Outcome::printed(Reply::Backups(spans).print(global)) })
+    let spans: Vec<_> = histories.into_iter().flat_map(|(_, spans)| spans).collect();
+    Ok(Outcome { stderr, ..Outcome::printed(listing::backups(global.printer, &spans)) })
 }
 
 /// The flags that select a state in a backup.
@@ -83,8 +84,9 @@ impl Selection {
         global: &Global,
         location: &Path,
     ) -> Result<Outcome, Failure> {
-        global.allow(&OWN_FORMATS)?;
-        let (_progress, scratch) = (Progress::new("replaying the backups"), std::env::temp_dir());
+        global.printer.allow(&OWN_FORMATS)?;
+        let _progress = Progress::new(global.called, "replaying the backups");
+        let scratch = std::env::temp_dir();
         let (all, notes) = match self.at {
             Some(_) => {
                 let (recovered, lines) = self.recover(location, &scratch, false).await?;
@@ -100,7 +102,7 @@ impl Selection {
             }
         };
         let (faults, count) = (all.iter().filter(|one| one.fault.is_some()).count(), all.len());
-        let printed = Reply::Verified(all).print(global);
+        let printed = listing::verified(global.printer, &all);
         let mut outcome = match faults {
             0 => Outcome::printed(printed),
             _ => {

@@ -2,6 +2,7 @@
 //! a cluster.
 
 mod backups;
+mod listing;
 mod part_file;
 mod restore;
 mod save;
@@ -10,17 +11,21 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use kvd_etcd_files::{FileError, SnapshotFile};
+use kvd_etcd_files::{Checked, FileError, SnapshotFile};
 
 pub(super) use self::part_file::PartFile;
 pub(super) use self::save::save;
-use crate::compat::name::{self, Name};
+use crate::command::{DryRun, Needs, Run};
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::output::fields::Fields;
+use crate::output::json::{Object, string};
 use crate::output::progress::Progress;
-use crate::output::{LIST_FORMATS, Outcome, Reply};
+use crate::output::terminal::inline;
+use crate::output::{Columns, Format, LIST_FORMATS, Outcome, Printer, REFUSED, size};
 
-/// Command-line arguments.
+/// Save, check and restore snapshots
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 #[command(after_help = "\
@@ -73,17 +78,16 @@ enum SnapshotCommand {
     Restore(restore::Restore),
 }
 
-impl Snapshot {
-    /// Whether the command reads from a member, and not only files.
-    pub(crate) fn is_saving(&self) -> bool {
-        matches!(self.command, SnapshotCommand::Save { .. })
-    }
+impl Run for Snapshot {
+    // Only `save` contacts a member, and it asks for a diagnosis by itself.
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
 
-    pub(crate) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         match self.command {
             SnapshotCommand::Save { arguments } => match arguments.as_slice() {
-                [file] => save::run(global, file).await,
-                _ if name::is_etcds() => {
+                [file] => global.annotated(save::run(global, file)).await,
+                _ if global.called.is_etcds() => {
                     Err(Failure::bad_args("snapshot save expects one argument <filename>"))
                 }
                 _ => Err(Failure::bad_args("snapshot save expects one argument")),
@@ -99,15 +103,15 @@ impl Snapshot {
             SnapshotCommand::Verify { location, selection } => {
                 selection.verify(global, &location).await
             }
-            SnapshotCommand::Restore(restore) => restore.run().await,
+            SnapshotCommand::Restore(restore) => restore.run(global.called).await,
         }
     }
 }
 
 fn status(global: &Global, path: &Path) -> Result<Outcome, Failure> {
-    global.allow(&LIST_FORMATS)?;
-    let is_etcdutl = name::called() == Name::Etcdutl;
-    let progress = Progress::new(&format!("checking {}", path.display()));
+    global.printer.allow(&LIST_FORMATS)?;
+    let is_etcdutl = global.called == Name::Etcdutl;
+    let progress = Progress::new(global.called, &format!("checking {}", path.display()));
     let checked = SnapshotFile::open(path).and_then(|mut file| {
         // etcdutl changes the files that it reads, so it does not expect the SHA-256 to be right.
         let needs_hash = file.has_hash() && !is_etcdutl;
@@ -116,18 +120,60 @@ fn status(global: &Global, path: &Path) -> Result<Outcome, Failure> {
         Ok((file.check(needs_hash)?, version, file.warnings()))
     });
     drop(progress);
-    let (checked, version, stderr) = checked.map_err(|error| unreadable(path, &error))?;
-    Ok(Outcome { stderr, ..Outcome::printed(Reply::Snapshot { checked, version }.print(global)) })
+    let (checked, version, stderr) =
+        checked.map_err(|error| unreadable(global.called, path, &error))?;
+    Ok(Outcome {
+        stderr,
+        ..Outcome::printed(print_status(global.printer, &checked, version.as_deref()))
+    })
+}
+
+/// `version` is the version of etcd's database format, which etcdutl prints since 3.6.
+fn print_status(printer: Printer, checked: &Checked, version: Option<&str>) -> Vec<u8> {
+    match printer.format {
+        Format::Simple => columns(checked, version).simple(),
+        Format::Table => columns(checked, version).table(),
+        Format::Fields => Fields::new(printer)
+            .field("Hash", checked.hash)
+            .field("Revision", checked.revision)
+            .field("Keys", checked.keys)
+            .field("Size", checked.size_bytes)
+            .each(version.as_slice(), |out, version| out.field("Version", inline(version)))
+            .end(),
+        Format::Json | Format::Own => Object::new()
+            .raw("hash", checked.hash)
+            .raw("revision", checked.revision)
+            .raw("totalKey", checked.keys)
+            .raw("totalSize", checked.size_bytes)
+            .object("version", version.map(string))
+            .line(),
+        Format::Protobuf => REFUSED,
+    }
+}
+
+fn columns(snapshot: &Checked, version: Option<&str>) -> Columns {
+    let mut row = vec![
+        format!("{:x}", snapshot.hash),
+        snapshot.revision.to_string(),
+        snapshot.keys.to_string(),
+        size(i64::try_from(snapshot.size_bytes).unwrap_or(i64::MAX)),
+    ];
+    let mut titles = vec!["hash", "revision", "total keys", "total size"];
+    if let Some(version) = version {
+        titles.push("version");
+        row.push(version.to_owned());
+    }
+    Columns { titles, rows: vec![row] }
 }
 
 /// The error for a file that cannot be read or is not a snapshot.
-pub(super) fn unreadable(path: &Path, error: &FileError) -> Failure {
+pub(super) fn unreadable(called: Name, path: &Path, error: &FileError) -> Failure {
     let path = path.display();
     match error {
-        FileError::Io(error) if name::is_etcds() && error.kind() == ErrorKind::NotFound => {
+        FileError::Io(error) if called.is_etcds() && error.kind() == ErrorKind::NotFound => {
             Failure::error(format!("stat {path}: no such file or directory"))
         }
-        FileError::Refused(_) if name::is_etcds() => Failure::error(error.to_string()),
+        FileError::Refused(_) if called.is_etcds() => Failure::error(error.to_string()),
         error => Failure::error(format!("{path}: {error}")),
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::backups::{self, Selection};
-use crate::compat::name;
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::output::Outcome;
 use crate::output::progress::{self, Progress};
@@ -58,11 +58,11 @@ pub(super) struct Restore {
 }
 
 impl Restore {
-    pub(super) async fn run(self) -> Result<Outcome, Failure> {
+    pub(super) async fn run(self, called: Name) -> Result<Outcome, Failure> {
         let [file] = self.arguments.as_slice() else {
             return Err(Failure::bad_args("snapshot restore requires exactly one argument"));
         };
-        let is_etcds = name::is_etcds();
+        let is_etcds = called.is_etcds();
         let revisions_skipped = self.revisions_skipped(is_etcds)?;
         let flags = [
             ("name", Some(&self.name)),
@@ -82,7 +82,7 @@ impl Restore {
             skip_hash_check: self.skip_hash_check,
             revisions_skipped,
         };
-        let progress = Progress::new(&format!("restoring {}", file.display()));
+        let progress = Progress::new(called, &format!("restoring {}", file.display()));
         let (restored, lines) = self.restore(&options).await?;
         drop(progress);
         // Before the result, which stays the last line for scripts that read both streams.

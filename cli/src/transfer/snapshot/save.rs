@@ -7,6 +7,7 @@ use kvd_client::{Client, SnapshotStream};
 use ring::digest;
 
 use super::part_file::PartFile;
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Outcome;
@@ -25,11 +26,11 @@ pub(super) async fn run(global: &Global, path: &Path) -> Result<Outcome, Failure
         let failed = |error: io::Error| Failure::interrupted(format!("stdout: {error}"));
         let mut pieces = begin(&client, endpoint).await?;
         let mut stdout = io::stdout().lock();
-        receive(&mut pieces, &mut stdout, &failed).await?;
+        receive(global.called, &mut pieces, &mut stdout, &failed).await?;
         stdout.flush().map_err(failed)?;
         return Ok(Outcome::printed(""));
     }
-    let version = save(&client, endpoint, path).await?;
+    let version = save(global.called, &client, endpoint, path).await?;
     let mut printed = format!("Snapshot saved at {}\n", path.display());
     if !version.is_empty() {
         printed.push_str(&format!("Server version {}\n", inline(version)));
@@ -38,11 +39,16 @@ pub(super) async fn run(global: &Global, path: &Path) -> Result<Outcome, Failure
 }
 
 /// Saves the state of one member. Returns the version that the server reports.
-pub(crate) async fn save(client: &Client, endpoint: &str, path: &Path) -> Result<String, Failure> {
+pub(crate) async fn save(
+    called: Name,
+    client: &Client,
+    endpoint: &str,
+    path: &Path,
+) -> Result<String, Failure> {
     let failed = |error: io::Error| Failure::interrupted(format!("{}: {error}", path.display()));
     let mut pieces = begin(client, endpoint).await?;
     let mut file = PartFile::create(path).map_err(failed)?;
-    let version = receive(&mut pieces, &mut file, &failed).await?;
+    let version = receive(called, &mut pieces, &mut file, &failed).await?;
     file.finish().map_err(failed)?;
     Ok(version)
 }
@@ -54,13 +60,14 @@ async fn begin(client: &Client, endpoint: &str) -> Result<SnapshotStream, Failur
 
 /// Writes all pieces. The last one must be the SHA-256 of all others. Returns the version that the server reports.
 async fn receive(
+    called: Name,
     pieces: &mut SnapshotStream,
     to: &mut impl Write,
     failed: &impl Fn(io::Error) -> Failure,
 ) -> Result<String, Failure> {
     let (mut hash, mut last) = (digest::Context::new(&digest::SHA256), None);
     let (mut done, mut version) = (0, String::new());
-    let progress = Progress::new("saving a snapshot");
+    let progress = Progress::new(called, "saving a snapshot");
     while let Some(piece) =
         pieces.next().await.map_err(|error| Failure::from(error).into_interrupted())?
     {

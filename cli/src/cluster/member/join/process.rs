@@ -83,7 +83,7 @@ impl Process {
 
     /// Returns kvd's exit code once it has ended.
     pub(super) fn ended(&mut self) -> Result<Option<u8>, Failure> {
-        let status = self.child.try_wait().map_err(|error| Failure::error(error.to_string()))?;
+        let status = self.child.try_wait()?;
         let Some(status) = status else { return Ok(None) };
         match status.code() {
             Some(code) => Ok(Some(u8::try_from(code).unwrap_or(u8::MAX))),

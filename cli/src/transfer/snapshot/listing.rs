@@ -6,10 +6,18 @@ use humantime::format_rfc3339_seconds;
 use kvd_backup::{Span, Verified};
 use serde_json::json;
 
-use super::{Columns, size, terminal};
+use crate::output::{Columns, Printer, size, terminal};
+
+pub(super) fn backups(printer: Printer, spans: &[Span]) -> Vec<u8> {
+    printer.own_list(columns(spans), &json(spans))
+}
+
+pub(super) fn verified(printer: Printer, all: &[Verified]) -> Vec<u8> {
+    printer.own_list(verified_columns(all), &verified_json(all))
+}
 
 /// Scripts read four columns, so the others appear only if those four would hide another history or a gap.
-pub(super) fn columns(spans: &[Span]) -> Columns {
+fn columns(spans: &[Span]) -> Columns {
     let is_plain =
         spans.iter().all(|span| span.history == spans[0].history && span.gap_until.is_none());
     let mut columns = all_columns(spans);
@@ -48,7 +56,7 @@ fn all_columns(spans: &[Span]) -> Columns {
     }
 }
 
-pub(super) fn json(spans: &[Span]) -> String {
+fn json(spans: &[Span]) -> String {
     let span = |span: &Span| {
         json!({
             "from": text(span.from),
@@ -64,7 +72,7 @@ pub(super) fn json(spans: &[Span]) -> String {
     json!(spans.iter().map(span).collect::<Vec<_>>()).to_string()
 }
 
-pub(super) fn verified_columns(all: &[Verified]) -> Columns {
+fn verified_columns(all: &[Verified]) -> Columns {
     let row = |one: &Verified| {
         let result = match (&one.fault, one.hashes) {
             (Some(fault), _) => terminal::inline(fault),
@@ -79,7 +87,7 @@ pub(super) fn verified_columns(all: &[Verified]) -> Columns {
     }
 }
 
-pub(super) fn verified_json(all: &[Verified]) -> String {
+fn verified_json(all: &[Verified]) -> String {
     let one = |Verified { history, revision, time, hashes, fault }: &Verified| {
         let time = text(*time);
         json!({ "history": history, "time": time, "revision": revision, "hashes": hashes, "fault": fault })

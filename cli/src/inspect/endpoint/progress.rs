@@ -5,9 +5,13 @@ use std::time::Duration;
 use kvd_client::proto::members::{MemberProgress, Part, ProgressReply};
 use serde_json::json;
 
-use super::{Columns, size};
+use crate::output::{Columns, Printer, size};
 
-pub(super) fn columns(reply: &ProgressReply) -> Columns {
+pub(super) fn print(printer: Printer, reply: &ProgressReply) -> Vec<u8> {
+    printer.own_list(columns(reply), &json(reply))
+}
+
+fn columns(reply: &ProgressReply) -> Columns {
     let row = |member: &MemberProgress| {
         let lag = match member.matched {
             0 => "unknown".to_owned(),
@@ -32,7 +36,7 @@ pub(super) fn columns(reply: &ProgressReply) -> Columns {
 }
 
 /// Ids are hexadecimal strings, because most JSON parsers lose the last digits of such large numbers.
-pub(super) fn json(reply: &ProgressReply) -> String {
+fn json(reply: &ProgressReply) -> String {
     let member = |member: &MemberProgress| {
         json!({
             "id": format!("{:x}", member.member_id),

@@ -1,0 +1,128 @@
+//! Generates `server/docs/kvctl.md` from the help texts, and checks that the page is up to date.
+
+use clap::{Arg, Command};
+
+use super::{FAMILIES, shown, syntax};
+use crate::compat::name::Name;
+
+const INTRODUCTION: &str = "\
+# kvctl reference
+
+kvctl is the command-line client for kvd and etcd.
+Under the name `etcdctl` or `etcdutl`, it has only that tool's commands, with their defaults and error messages.
+A flag without a value is a boolean; it also accepts `=true` and `=false`.
+
+This page is generated from the source code; `kvctl help COMMAND` shows the same text.
+";
+
+const GLOBAL_FLAGS: &str = "
+## Global flags
+
+Every command accepts these flags.
+A setting for the connection comes from the first of these that has it: the flag, `KVCTL_NAME_OF_THE_FLAG`, \
+`ETCDCTL_NAME_OF_THE_FLAG`, the [context](#context), the default.
+";
+
+fn page() -> String {
+    let syntax = syntax(Name::Kvctl);
+    let mut page = format!("{INTRODUCTION}\n| subject | commands |\n|---|---|\n");
+    for family in FAMILIES {
+        let link = |command: &Command| format!("[{0}](#{0})", command.get_name());
+        let links: Vec<String> = shown(family, &syntax).map(link).collect();
+        page.push_str(&format!("| {} | {} |\n", family.subject, links.join(", ")));
+    }
+    page.push_str(GLOBAL_FLAGS);
+    page.push_str(&table(&syntax));
+    for family in FAMILIES {
+        page.push_str(&format!("\n## Commands for {}\n", family.subject));
+        page.extend(shown(family, &syntax).map(section));
+    }
+    page
+}
+
+/// A command with its subcommands and examples.
+fn section(command: &Command) -> String {
+    let name = command.get_name();
+    format!("\n### {name}\n{}", description("kvctl", command))
+}
+
+fn description(parents: &str, command: &Command) -> String {
+    let path = format!("{parents} {}", command.get_name());
+    let about = command.get_long_about().or(command.get_about()).unwrap_or_default().to_string();
+    let (summary, details) = about.split_once("\n\n").unwrap_or((&about, ""));
+    let mut text = format!("\n`{}`: {}.\n", usage(&path, command), summary.trim_end_matches('.'));
+    text.extend(details.split_terminator("\n\n").map(|paragraph| format!("{paragraph}\n")));
+    text.push_str(&table(command));
+    if let Some(examples) = command.get_after_help() {
+        text.push_str(&format!("\n```text\n{}\n```\n", without_heading(&examples.to_string())));
+    }
+    text.extend(command.get_subcommands().map(|subcommand| description(&path, subcommand)));
+    text
+}
+
+fn usage(path: &str, command: &Command) -> String {
+    let mut words = vec![path.to_owned()];
+    for argument in command.get_positionals().filter(|argument| !argument.is_hide_set()) {
+        words.push(match argument.is_last_set() {
+            true => format!("[-- {}]", value_name(argument)),
+            false => value_name(argument),
+        });
+    }
+    if command.has_subcommands() {
+        words.push("…".to_owned());
+    }
+    words.join(" ")
+}
+
+/// The arguments and flags that have a help text.
+fn table(command: &Command) -> String {
+    let arguments = command.get_arguments().filter(|argument| !argument.is_hide_set());
+    let rows: String = arguments.filter_map(row).collect();
+    if rows.is_empty() { rows } else { format!("\n| argument | meaning |\n|---|---|\n{rows}") }
+}
+
+fn row(argument: &Arg) -> Option<String> {
+    let mut meaning = argument.get_long_help().or(argument.get_help())?.to_string();
+    if let [default] = argument.get_default_values()
+        && !argument.is_hide_default_value_set()
+    {
+        meaning.push_str(&format!(" [default: {}]", default.display()));
+    }
+    if argument.is_required_set() && !argument.is_positional() {
+        meaning.push_str(" [required]");
+    }
+    let short = argument.get_short().map(|letter| format!("-{letter}"));
+    let long = argument.get_long().map(|name| format!("--{name}"));
+    let flags: Vec<String> = short.into_iter().chain(long).collect();
+    let is_switch = argument.is_require_equals_set();
+    let value = if is_switch { String::new() } else { value_name(argument) };
+    let spelling = format!("{} {value}", flags.join(", "));
+    let cell = |text: &str| text.trim().replace('|', "\\|").replace("\n\n", " ");
+    Some(format!("| `{}` | {} |\n", cell(&spelling), cell(&meaning)))
+}
+
+fn value_name(argument: &Arg) -> String {
+    let names = argument.get_value_names().unwrap_or_default();
+    names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// Examples without their heading and indentation. A text with more than examples stays as it is.
+fn without_heading(text: &str) -> String {
+    match text.strip_prefix("Examples:\n").or(text.strip_prefix("Example:\n")) {
+        Some(examples) => examples.lines().map(str::trim_start).collect::<Vec<_>>().join("\n"),
+        None => text.to_owned(),
+    }
+}
+
+#[test]
+fn the_reference_is_not_stale() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/docs/kvctl.md");
+    if kvd_kit::settings::is_recording() {
+        std::fs::write(path, page()).unwrap();
+    }
+    let written = std::fs::read_to_string(path).unwrap_or_default();
+    assert!(
+        written == page(),
+        "stale; KVD_RECORD=1 cargo test -p kvctl --bin kvctl reference writes it"
+    );
+}

@@ -1,0 +1,34 @@
+//! `version`: the versions of kvctl and of etcd's API.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use kvd_config::ETCD_VERSION;
+
+use crate::command::{DryRun, Needs, Run};
+use crate::compat::name::Name;
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output::Outcome;
+
+/// Print the version
+#[derive(Args)]
+pub(crate) struct Version {
+    #[arg(hide = true)]
+    ignored: Vec<OsString>,
+}
+
+impl Run for Version {
+    const NEEDS: Needs = Needs::Nothing;
+    const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        Ok(Outcome::printed(text(global.called)))
+    }
+}
+
+/// If the program has the name of one of etcd's tools, scripts expect etcd's version as the program's.
+pub(crate) fn text(called: Name) -> String {
+    let version = if called.is_etcds() { ETCD_VERSION } else { env!("CARGO_PKG_VERSION") };
+    format!("{} version: {version}\nAPI version: 3.6\n", called.text())
+}
