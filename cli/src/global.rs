@@ -22,14 +22,14 @@ pub(crate) struct GlobalArgs {
     /// Addresses of the members, separated by commas [default: 127.0.0.1:2379] [env: KVCTL_ENDPOINTS]
     #[arg(long, global = true, value_name = "HOST:PORT", action = ArgAction::Append)]
     endpoints: Vec<String>,
-    /// Use only the member with this name, at the address that the endpoints give for it
+    /// Use only the member with this name; its address is looked up through --endpoints
     #[arg(long = "member", global = true, value_name = "NAME")]
     only_member: Option<String>,
     /// Output format: simple, fields, json, protobuf or table [default: simple]
     #[arg(long, short = 'w', global = true, value_name = "FORMAT")]
     write_out: Option<String>,
     /// Output for programs, with keys and values as text: json
-    // It has no long form, because `--output` names a folder in some commands.
+    // It has no long form, because `--output` names a directory in some commands.
     #[arg(short = 'o', global = true, value_name = "FORMAT", conflicts_with = "write_out")]
     own_format: Option<String>,
     /// Print keys and values as \xNN
@@ -47,7 +47,7 @@ pub(crate) struct GlobalArgs {
     /// Interval between keepalive pings [default: 6s]
     #[arg(long, global = true, value_name = "DURATION")]
     keepalive_time: Option<String>,
-    /// Timeout for the answer to a keepalive ping [default: 6s]
+    /// Timeout for the response to a keepalive ping [default: 6s]
     #[arg(long, global = true, value_name = "DURATION")]
     keepalive_timeout: Option<String>,
     /// User to log in as; the password is asked for if it is not given

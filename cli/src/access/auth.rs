@@ -19,7 +19,7 @@ use crate::global::Global;
 use crate::output::terminal::inline;
 use crate::output::{CHANGE_FORMATS, Outcome};
 
-/// Turn authentication on and off, and check rights
+/// Turn authentication on and off, and check permissions
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct Auth {

@@ -42,7 +42,7 @@ enum RoleCommand {
         #[arg(value_name = "NAME")]
         arguments: Vec<String>,
     },
-    /// Delete a role, and take it from all users
+    /// Delete a role, and revoke it from all users
     Delete {
         #[arg(value_name = "NAME")]
         arguments: Vec<String>,
@@ -65,7 +65,7 @@ enum RoleCommand {
         #[command(flatten)]
         keys: Keys,
     },
-    /// Take a permission from a role
+    /// Revoke a permission from a role
     RevokePermission {
         /// Role, and keys as they were granted
         #[arg(value_name = "ROLE KEY [END]")]

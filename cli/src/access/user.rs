@@ -38,7 +38,7 @@ enum UserCommand {
         /// Password of the new user
         #[arg(long, value_name = "PASSWORD", default_value = "", hide_default_value = true)]
         new_user_password: String,
-        /// Add a user who is known by a certificate only
+        /// Add a user who authenticates only with a client certificate (mTLS)
         #[arg(long)]
         no_password: bool,
     },
@@ -68,12 +68,12 @@ enum UserCommand {
         #[arg(long, default_value = "true", num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set)]
         interactive: bool,
     },
-    /// Give a role to a user
+    /// Grant a role to a user
     GrantRole {
         #[arg(value_name = "USER ROLE")]
         arguments: Vec<String>,
     },
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole {
         #[arg(value_name = "USER ROLE")]
         arguments: Vec<String>,

@@ -14,7 +14,7 @@ use crate::output::json::Object;
 use crate::output::own_json::{self, id};
 use crate::output::{Format, MESSAGE_FORMATS, Outcome, Printer, REFUSED, line};
 
-/// List and disarm alarms
+/// List and clear alarms
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct Alarm {
@@ -29,7 +29,7 @@ enum AlarmCommand {
         #[arg(hide = true)]
         arguments: Vec<String>,
     },
-    /// Disarm all alarms; if the cause of an alarm remains, it is raised again
+    /// Clear all alarms; if the cause of an alarm remains, it is raised again
     Disarm {
         #[arg(hide = true)]
         arguments: Vec<String>,

@@ -10,7 +10,7 @@ use crate::global::Global;
 use crate::output::Outcome;
 use crate::output::progress::Progress;
 
-/// Discard history before a revision
+/// Compact the history: discard all before a revision
 #[derive(Args)]
 #[command(after_help = "\
 Example:

@@ -15,7 +15,7 @@ use crate::output::terminal::inline;
 use crate::output::{self, Outcome};
 use crate::system::is_of_kvd;
 
-/// Release unused disk space
+/// Defragment members, which releases unused disk space
 #[derive(Args)]
 pub(crate) struct Defrag {
     /// Defragment all members of the cluster
@@ -23,7 +23,7 @@ pub(crate) struct Defrag {
     cluster: bool,
     /// Check the data directory of a stopped member instead. It never needs this command: members release unused space
     /// while they serve
-    #[arg(long, value_name = "FOLDER", conflicts_with = "cluster")]
+    #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
     data_dir: Option<PathBuf>,
     #[arg(hide = true)]
     ignored: Vec<OsString>,

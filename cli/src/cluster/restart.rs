@@ -20,7 +20,7 @@ const BEHIND_MAX: u64 = 1000;
 /// Pause between two checks.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Restart all members while clients are served
+/// Do a rolling restart of all members while clients are served
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct Cluster {
@@ -45,7 +45,7 @@ enum ClusterCommand {
 Example:
   kvctl cluster rolling-restart -- sh -c 'ssh -- \"$KVD_MEMBER_HOST\" systemctl restart kvd'")]
 struct RollingRestart {
-    /// Time that a member may take to start and to catch up
+    /// Timeout for each member to start and to catch up
     #[arg(long, value_name = "DURATION", default_value = "10m")]
     patience: String,
     /// Command that restarts one member

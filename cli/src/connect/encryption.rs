@@ -13,10 +13,10 @@ use crate::failure::Failure;
 /// Command-line arguments.
 #[derive(Args, Debug, Default)]
 pub(crate) struct EncryptionArgs {
-    /// File with the authorities that signed the members' certificates
+    /// File with the CA certificates that verify the members
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<String>,
-    /// File with this client's certificate
+    /// File with this client's certificate, for mTLS
     #[arg(long, global = true, value_name = "FILE")]
     cert: Option<String>,
     /// File with the private key of this client's certificate
@@ -25,16 +25,16 @@ pub(crate) struct EncryptionArgs {
     /// Accept any certificate of a member; only for tests
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_skip_tls_verify: Option<bool>,
-    /// Connect without encryption if neither the address nor another flag asks for it [default: true]
+    /// Connect without TLS if neither the address nor another flag asks for it [default: true]
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_transport: Option<bool>,
     /// Domain whose SRV records name the members
     #[arg(long, short = 'd', global = true, value_name = "DOMAIN")]
     discovery_srv: Option<String>,
-    /// Part of the name of these records
+    /// Suffix of the service name in these SRV records
     #[arg(long, global = true, value_name = "NAME")]
     discovery_srv_name: Option<String>,
-    /// Use members from SRV records without encryption, too [default: true]
+    /// Use members from SRV records without TLS, too [default: true]
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_discovery: Option<bool>,
 }

@@ -18,10 +18,10 @@ use crate::global::Global;
 use crate::output::terminal::inline;
 use crate::output::{Format, Outcome, own_json};
 
-/// Find what endangers the cluster, and the command that helps
+/// Diagnose problems of the cluster, and suggest a remedy for each
 ///
-/// Checks whether all endpoints belong to one cluster, whether all members answer, follow the leader and run the same
-/// version, whether another failure would stop the cluster, and whether alarms, disks, quotas, backups, certificates,
+/// Checks whether all endpoints belong to one cluster, whether all members respond, follow the leader and run the same
+/// version, whether another failure would break the quorum, and whether alarms, disks, quotas, backups, certificates,
 /// peer ports or clocks need attention. The exit code is 1 if there is a problem, and 0 if there is only advice or
 /// nothing.
 ///

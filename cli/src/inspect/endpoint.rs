@@ -26,7 +26,7 @@ Examples:
   kvctl endpoint health --cluster
   kvctl endpoint status --cluster -w table")]
 pub(crate) struct Endpoint {
-    /// Ask all members of the cluster, not only --endpoints
+    /// Query all members of the cluster, not only --endpoints
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
@@ -42,7 +42,7 @@ enum EndpointCommand {
     },
     /// Show the status of members
     Status {
-        /// Show how far each member is behind the leader, when it last answered, and any snapshot being sent to it
+        /// Show how far each member is behind the leader, when it last responded, and any snapshot being sent to it
         #[arg(long)]
         progress: bool,
         #[arg(hide = true)]

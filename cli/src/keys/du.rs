@@ -22,9 +22,9 @@ Examples:
 /// Number of keys in the first request.
 const KEYS: u32 = 100;
 
-/// Count the keys in each folder, and the bytes of keys and values
+/// Count the keys in each directory, and the bytes of keys and values
 ///
-/// Prints the number of keys, the bytes and the folder; the last line is the total. Only the current values count, not
+/// Prints the number of keys, the bytes and the directory; the last line is the total. Only the current values count, not
 /// their history. All values are read, in pages.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]

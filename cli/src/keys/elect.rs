@@ -24,7 +24,7 @@ use crate::system::Signals;
 /// How long the leadership lasts after its leader has died; as in etcdctl.
 const TTL: Duration = Duration::from_secs(60);
 
-/// Lead an election until interrupted, or while a command runs; or show who leads
+/// Lead an election until interrupted, or while a command runs; or show the leader
 ///
 /// The command and its whole process group are stopped before another candidate can lead. The command finds the
 /// leader's key in `KVD_ELECTION_KEY`, and in `KVD_FENCING_TOKEN` a number that is greater than that of every earlier

@@ -75,7 +75,7 @@ pub(crate) struct Get {
     /// Only keys last changed at this revision or earlier
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     max_mod_rev: i64,
-    /// Let the server send the keys in pieces, so that neither end holds all of them in memory
+    /// Let the server send the keys in chunks, so that neither end holds all of them in memory
     #[arg(long)]
     stream: bool,
 }

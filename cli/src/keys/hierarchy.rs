@@ -30,7 +30,7 @@ const LEVELS_MAX: usize = 64;
 /// The part of the hierarchy that a command is about.
 #[derive(Args)]
 pub(super) struct Below {
-    /// Only the keys in this folder; a separator is added if it is missing
+    /// Only the keys in this directory; a separator is added if it is missing
     #[arg(value_name = "PREFIX")]
     prefix: Option<OsString>,
     /// Text between the parts of a key; only the first 64 levels are told apart

@@ -38,7 +38,7 @@ pub(crate) struct Lease {
 enum LeaseCommand {
     /// Grant a lease
     Grant {
-        /// Time to live in seconds
+        /// Time to live (TTL) in seconds
         #[arg(value_name = "TTL", allow_negative_numbers = true)]
         arguments: Vec<String>,
     },
@@ -48,7 +48,7 @@ enum LeaseCommand {
         #[arg(value_name = "ID", allow_negative_numbers = true)]
         arguments: Vec<String>,
     },
-    /// Show how long a lease has left
+    /// Show the remaining TTL of a lease
     Timetolive {
         /// Lease ID in hexadecimal
         #[arg(value_name = "ID", allow_negative_numbers = true)]

@@ -16,9 +16,9 @@ Examples:
   kvctl ls /registry
   kvctl ls --separator : sessions";
 
-/// List the keys and folders directly below a prefix
+/// List the keys and directories directly below a prefix
 ///
-/// A folder is shown once, with the separator at its end, and its inside is not read.
+/// A directory is a common prefix of keys. It is shown once, with the separator at its end, and its keys are not read.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Ls {

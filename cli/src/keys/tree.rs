@@ -16,7 +16,7 @@ Examples:
 
 /// Show the keys below a prefix as a tree
 ///
-/// The inside of folders at the lowest level is not read.
+/// The keys in directories at the lowest level are not read.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Tree {

@@ -31,17 +31,17 @@ const KEYS: usize = 64;
 /// Maximum bytes of keys and values in a transaction, unless it has one key. Servers accept 1.5 MiB.
 const BYTES: usize = 1 << 20;
 
-/// Put back keys that were deleted after a revision
+/// Restore keys that were deleted after a revision
 ///
 /// Keys that exist are never overwritten. A key gets its lease back if the lease still lives; otherwise the key is not
-/// put back, because it would stay forever. `kvctl diff` and `kvctl history` show at which revision keys were deleted.
+/// restored, because it would stay forever. `kvctl diff` and `kvctl history` show at which revision keys were deleted.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Undelete {
     /// The key, or with a slash at the end, a prefix
     #[arg(value_name = "KEY|PREFIX/")]
     key: OsString,
-    /// Put back all keys with this prefix, even if it does not end with a slash
+    /// Restore all keys with this prefix, even if it does not end with a slash
     #[arg(long)]
     prefix: bool,
     /// A revision at which the keys still existed, or on kvd, a time such as '10m ago'

@@ -69,7 +69,7 @@ enum Source {
     /// The server must be a member or its balancer, and not an API server.
     #[command(alias = "kubeadm")]
     Kubeconfig {
-        /// Folder of the control plane, or a file
+        /// Directory of the control plane, or a file
         #[arg(default_value = "/etc/kubernetes")]
         path: PathBuf,
         /// Name of the context
@@ -96,7 +96,7 @@ struct Secrets {
 impl RunLocally for ContextArgs {
     fn run(self, invocation: Invocation) -> Result<Outcome, Failure> {
         let no_home =
-            || Failure::error("neither XDG_CONFIG_HOME nor HOME names a folder for contexts");
+            || Failure::error("neither XDG_CONFIG_HOME nor HOME names a directory for contexts");
         let store = Store::find(variable).ok_or_else(no_home)?;
         let mut contexts = store.load()?;
         let told = match self.command {

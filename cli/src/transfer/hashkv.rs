@@ -15,7 +15,7 @@ use crate::output::json::Object;
 use crate::output::progress::Progress;
 use crate::output::{Columns, Format, LIST_FORMATS, Outcome, Printer, REFUSED};
 
-/// Hash the key history in a snapshot, a database of etcd, or the data directory of a stopped etcd
+/// Hash the key history in a snapshot, an etcd database, or a stopped etcd's data directory
 ///
 /// `endpoint hashkv --rev` prints the same hash for members with the same history.
 #[derive(Args)]

@@ -16,7 +16,7 @@ use crate::global::Global;
 use crate::output::{Outcome, shell};
 use crate::system::Signals;
 
-/// Check the speed and the memory of a cluster by writing to it
+/// Check the throughput, latency and memory use of a cluster by writing to it
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 #[command(after_help = "\

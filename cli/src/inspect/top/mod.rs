@@ -23,10 +23,10 @@ use crate::system::Signals;
 /// Members need time to answer, too.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Show the state of all members on one screen, and renew it
+/// Show the state of all members on one screen, and refresh it
 ///
-/// Above the members are the leader, alarms, and why members do not answer. BEHIND counts the log entries that a member
-/// does not know yet, FSYNC P99 is the time within which 99 % of the latest syncs of the log ended. Columns stay empty if
+/// Above the members are the leader, alarms, and why members do not respond. BEHIND counts the log entries that a member
+/// does not know yet, FSYNC P99 is the 99th percentile of the recent fsync latency of the WAL. Columns stay empty if
 /// a member does not serve /metrics. `q`, Esc or Ctrl-C ends the command.
 #[derive(Args)]
 #[command(after_help = "\
@@ -37,7 +37,7 @@ pub(crate) struct Top {
     /// Print the state once, with the rates of one interval; the default if there is no terminal
     #[arg(long)]
     once: bool,
-    /// Time between two readings
+    /// Interval between two polls
     #[arg(long, value_name = "DURATION", default_value = "2s")]
     interval: String,
 }

@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The last step of a member for a write.
 const LAST: &str = "apply";
 
-/// Show where a request spent its time, member by member
+/// Break down the latency of a request, member by member
 ///
 /// `Put` is the whole request, at the member that received it. `propose` is the leader's work if another member received
 /// it. `append` is the write to a member's disk, and `apply` the change of its state. Only kvd's servers report these.

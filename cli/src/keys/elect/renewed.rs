@@ -35,7 +35,7 @@ pub(super) struct Renewed {
         requires = "is_chosen"
     )]
     renew_deadline: String,
-    /// Pause between two attempts to lead, and between two renewals
+    /// Interval between two attempts to lead, and between two renewals
     #[arg(
         long = "leader-elect-retry-period",
         value_name = "DURATION",

@@ -41,7 +41,7 @@ use crate::failure::Failure;
 use crate::global::{Global, credentials};
 use crate::output::Outcome;
 
-/// Move a running cluster of etcd into kvd, or back; or change the storage version of a stopped etcd
+/// Migrate a running etcd cluster to kvd or back; or change a stopped etcd's storage version
 #[derive(Args)]
 #[command(disable_help_subcommand = true, arg_required_else_help = true)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -87,7 +87,7 @@ enum MigrateCommand {
     },
     /// Stop writes to the old cluster, and let the new one take over; `follow` must be running
     ///
-    /// It begins only if the rest takes under a second. An old etcd still answers reads afterwards, so stop it at once.
+    /// It begins only if the rest takes under a second. An old etcd still serves reads afterwards, so stop it at once.
     Switch {
         #[command(flatten)]
         to: Target,
@@ -105,13 +105,13 @@ struct Target {
     /// Addresses of the new cluster's members, separated by commas
     #[arg(long, value_name = "HOST:PORT")]
     to: Option<String>,
-    /// User of the new cluster [default: that of --user]
+    /// User of the new cluster [default: --user]
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     to_user: Option<String>,
-    /// File with the authorities that signed the new members' certificates [default: that of --cacert]
+    /// File with the CA certificates that verify the new members [default: --cacert]
     #[arg(long, value_name = "FILE")]
     to_cacert: Option<String>,
-    /// File with this client's certificate for the new cluster [default: that of --cert]
+    /// File with this client's certificate for the new cluster [default: --cert]
     #[arg(long, value_name = "FILE", requires = "to_key")]
     to_cert: Option<String>,
     /// File with the private key of that certificate

@@ -77,10 +77,10 @@ struct Destination {
     /// File with the private key of that certificate
     #[arg(long, value_name = "FILE")]
     dest_key: Option<PathBuf>,
-    /// File with the authorities that signed the destination's certificates
+    /// File with the CA certificates that verify the destination
     #[arg(long, value_name = "FILE")]
     dest_cacert: Option<PathBuf>,
-    /// Connect without encryption if neither the address nor another flag asks for it [default: true]
+    /// Connect without TLS if neither the address nor another flag asks for it [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dest_insecure_transport: Option<bool>,
     /// User of the destination; the password is asked for if it is not given

@@ -34,7 +34,7 @@ pub(super) async fn list(
 /// The flags that select a state in a backup.
 #[derive(Args)]
 pub(super) struct Selection {
-    /// Moment to go back to, for backups: a revision, a time in UTC like 2026-01-31T12:00:00Z, or `newest`
+    /// Target of a point-in-time recovery: a revision, a time in UTC like 2026-01-31T12:00:00Z, or `newest`
     #[arg(long, value_name = "REVISION|TIME")]
     at: Option<String>,
     /// The history that is meant, if the location has several; `snapshot list` shows their ids

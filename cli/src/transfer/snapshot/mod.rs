@@ -25,7 +25,7 @@ use crate::output::progress::Progress;
 use crate::output::terminal::inline;
 use crate::output::{Columns, Format, LIST_FORMATS, Outcome, Printer, REFUSED, size};
 
-/// Save, check and restore snapshots
+/// Save, verify and restore snapshots and backups
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 #[command(after_help = "\
@@ -53,7 +53,7 @@ enum SnapshotCommand {
     },
     /// List the backups that a cluster has written by itself (--backup-to)
     List {
-        /// `file:///folder` or `s3://bucket/folder`; the variables AWS_… say how to reach the bucket
+        /// `file:///directory` or `s3://bucket/prefix`; the AWS_… variables configure access to the bucket
         #[arg(value_name = "URL")]
         arguments: Vec<PathBuf>,
         /// File with the key, if the backups are encrypted

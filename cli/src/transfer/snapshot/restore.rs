@@ -20,7 +20,7 @@ const REVISIONS_SKIPPED: i64 = 1_000_000_000;
 /// Command-line arguments.
 #[derive(Args)]
 pub(super) struct Restore {
-    /// A snapshot, or the place where a cluster writes its backups: `file:///folder` or `s3://bucket/folder`
+    /// A snapshot, or the location of a cluster's backups: `file:///directory` or `s3://bucket/prefix`
     #[arg(value_name = "FILE|URL")]
     arguments: Vec<PathBuf>,
     #[command(flatten)]
