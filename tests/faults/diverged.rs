@@ -71,8 +71,9 @@ fn forged(count: usize) -> anyhow::Result<(Cluster, usize)> {
 /// Writes a checkpoint with another put than the log's, at the same index.
 fn forge(data_dir: &Path) -> anyhow::Result<()> {
     let dir = DataDir::open(Arc::new(RealDisk::new(data_dir)), data_dir)?;
-    let (stores, mut state) = SledStores::open(dir, &kvd_telemetry::metrics::Meters::default())
-        .map_err(|(_dir, error)| error)?;
+    let (stores, live) = SledStores::open(dir, &kvd_telemetry::metrics::Meters::default())?;
+    ensure!(live.broken.is_none(), "{:?}", live.broken);
+    let mut state = live.state;
     let log_id = LogId { index: state.applied().index.next(), ..state.applied() };
     let put = Put {
         key: Bytes::from_static(b"k"),

@@ -24,7 +24,7 @@ use kvd_core::member_id;
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::founding::Founding;
 use kvd_etcd_files::SnapshotFile;
-use kvd_storage::datadir::{DataDir, Identity, NewMemberDir, settle};
+use kvd_storage::datadir::{DataDir, Identity, Marker, NewMemberDir};
 use kvd_storage::fs::{Disk, RealDisk};
 use kvd_storage::log::{Options as LogOptions, RaftLog, Step, StoredVote};
 use kvd_storage::receive::Receiver;
@@ -160,7 +160,7 @@ fn build(
     let members = Membership { voters: vec![founders.keys().copied().collect()], nodes: founders };
     let founding = Founding::default();
     let meta = write_first_state(file, &mut data_dir, founding, members, revisions_skipped)?;
-    settle(&*disk)?;
+    data_dir.markers().write(&Marker::Founding(false))?;
     match &config.wal_dir {
         Some(folder) => begin_log_outside(&mut data_dir, folder, meta.applied, random)?,
         None => begin_log(&disk, data_dir.wal(), meta.applied, random)?,

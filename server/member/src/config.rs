@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_config::{AutoCompaction, Topology};
-use kvd_core::ids::{ClusterId, Incarnation, MemberId};
+use kvd_core::ids::MemberId;
 use kvd_core::members::Rules;
+use kvd_storage::datadir::MarkerFiles;
 use kvd_storage::fs::Disk;
 use kvd_storage::space::Level;
 use kvd_telemetry::metrics::Meters;
@@ -26,19 +27,9 @@ use crate::threads::log_lane::{Random, SyncDelay};
 pub struct MemberConfig {
     /// Its name.
     pub name: String,
-    /// Its id.
-    pub member_id: MemberId,
-    /// The cluster's id.
-    pub cluster_id: ClusterId,
     /// The founding members with their peer URLs, or the present ones for a member that joins. Used only until the log
     /// names the members.
     pub founders: BTreeMap<MemberId, Vec<String>>,
-    /// The cluster that the founding members make.
-    pub founded: ClusterId,
-    /// Whether to found a cluster if there is none.
-    pub may_found: bool,
-    /// Go on as the only member of the cluster, without the others, unless the previous start had this setting too.
-    pub force_new_cluster: bool,
     /// The peer URLs that this process tells the other members.
     pub peer_urls: Vec<String>,
     /// The URLs that clients are told.
@@ -110,12 +101,10 @@ pub struct World {
     pub sync_delay: SyncDelay,
     /// Bytes of one segment of the log.
     pub segment_bytes: u64,
-    /// The data directory's random mark.
-    pub incarnation: Incarnation,
+    /// The notes for the member's next start.
+    pub markers: MarkerFiles,
     /// The checkpoint stores.
     pub stores: Arc<dyn Stores>,
-    /// Why the existing checkpoints cannot be used, if so: a state is then fetched from a peer.
-    pub broken: Option<String>,
     /// How much room the device has.
     pub space: watch::Receiver<Level>,
     /// Whether a checkpoint of so many bytes can be written.

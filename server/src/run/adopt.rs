@@ -20,16 +20,17 @@ use kvd_config::Config;
 use kvd_core::ids::MemberId;
 use kvd_etcd_files::{EtcdMember, Seat, SnapshotFile};
 use kvd_member::Dialer;
+use kvd_member::lifecycle::{self, Flags, Takeover};
 use kvd_member::net::Tcp;
 use kvd_member::peer_side::PeerSide;
 use kvd_net::encryption::Encryption;
-use kvd_storage::datadir::DataDirError;
+use kvd_storage::datadir::{Adoption, DataDirError, ETCD_BACKUP, MarkerFiles};
 use kvd_telemetry::metrics::TlsMeters;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::agreement::{Decision, Report, Stage};
-use self::directory::{Directory, Joined, Note};
+use self::directory::{Directory, Joined, parse_note};
 use self::election::{Election, urls_of_others};
 use super::ports::bind_peers;
 use crate::listen;
@@ -40,19 +41,15 @@ const POLL: Duration = Duration::from_millis(200);
 /// Interval of the warnings of a member that keeps waiting for the same reason.
 const WARNING_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Whether this start must call [`adopt`].
-pub(super) fn is_due(config: &Config) -> anyhow::Result<bool> {
-    let directory = Directory::of(config);
-    if directory.has_etcd_data() {
-        return Ok(config.adopts_etcd_data || directory.was_restored());
-    }
-    let is_begun = matches!(directory.note()?, Some(Note::Voted(_) | Note::Joining(_)));
-    let is_empty = !directory.has_kvd_data();
-    Ok(is_begun || directory.is_half_moved() || (is_empty && config.adopts_etcd_data))
+/// The next step of the takeover; `None` if there is nothing to take over.
+pub(super) fn next_step(config: &Config) -> anyhow::Result<Option<Takeover>> {
+    Ok(lifecycle::takeover(Flags::of(config), Directory::of(config).markers().read()?))
 }
 
-/// Returns once the member can start from its data directory. `status` says what the member does meanwhile.
+/// Executes a takeover that begins with this step, and returns once the member can start from its data directory.
+/// `status` says what the member does meanwhile.
 pub(super) async fn adopt(
+    first: Takeover,
     config: &Config,
     encryption: &Encryption,
     meters: &TlsMeters,
@@ -62,37 +59,44 @@ pub(super) async fn adopt(
     let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
     let mut progress = Progress { status, since: Instant::now() };
     let mut ports = bind_peers(config, encryption, meters).await?;
-    if !directory.has_etcd_data() && !directory.has_kvd_data() && !directory.is_half_moved() {
+    if let Takeover::AwaitOthers = first {
         empty::wait(config, &dialer, &mut ports, &mut progress).await;
         return Ok(());
     }
     let adopted = async {
         let _lock = directory.lock()?;
-        if directory.is_half_moved() {
-            directory.complete_move()?;
-        }
-        let (report, file) = match directory.note()?.filter(|_| !directory.has_etcd_data()) {
-            Some(Note::Voted(report)) => (report, None),
-            Some(Note::Joining(joined)) => return complete(config, joined).await,
-            None if directory.has_etcd_data() => {
-                progress.works("reading etcd's data");
-                let (file, etcd) = read_etcd(config).await?;
-                (Report { etcd, stage: Stage::Waits }, Some(file))
+        // Each step is planned under the lock, because another process may have made some before.
+        loop {
+            let (report, file) = match next_step(config)? {
+                None | Some(Takeover::AwaitOthers) => return anyhow::Ok(()),
+                Some(Takeover::CompleteMove) => {
+                    directory.complete_move()?;
+                    continue;
+                }
+                Some(Takeover::BeginLog(cluster)) => {
+                    complete(config, parse_note(&cluster)?).await?;
+                    continue;
+                }
+                Some(Takeover::ResumeElection(report)) => (parse_note(&report)?, None),
+                Some(Takeover::Elect { takes_used_data }) => {
+                    progress.works("reading etcd's data");
+                    let (file, etcd) = read_etcd(config, takes_used_data).await?;
+                    (Report { etcd, stage: Stage::Waits }, Some(file))
+                }
+            };
+            // The flags add no voter, but they can lead to members that this log lacks, or to a copy of this directory.
+            let urls = urls_of_others(&report.etcd, report.etcd.id).chain(urls_in_flags(config));
+            let urls = urls.collect();
+            let seats = report.etcd.members.values().cloned().collect();
+            let (report, shown) = watch::channel(alone_if_meant(config, report));
+            let is_forced = config.force_new_cluster;
+            let election =
+                Election { directory: directory.clone(), report, file, seats, urls, is_forced };
+            tokio::select! {
+                ended = election.run(&dialer, &mut progress) => ended?,
+                never = listen::serve_meanwhile(&mut ports, reports::while_adopting(shown)) => match never {},
             }
-            Some(Note::Joined(_)) | None => return Ok(()),
-        };
-        // The flags add no voter, but they can lead to members that this log lacks, or to a copy of this directory.
-        let urls = urls_of_others(&report.etcd, report.etcd.id).chain(urls_in_flags(config));
-        let urls = urls.collect();
-        let seats = report.etcd.members.values().cloned().collect();
-        let (report, shown) = watch::channel(alone_if_meant(config, report));
-        let (directory, is_forced) = (directory.clone(), config.force_new_cluster);
-        let election = Election { directory, report, file, seats, urls, is_forced };
-        let joined = tokio::select! {
-            joined = election.run(&dialer, &mut progress) => joined?,
-            never = listen::serve_meanwhile(&mut ports, reports::while_adopting(shown)) => match never {},
-        };
-        complete(config, joined).await
+        }
     };
     adopted.await.with_context(|| format!("taking over {}", config.data_dir.display()))?;
     progress.status.send_replace("starting with etcd's data".to_owned());
@@ -103,9 +107,9 @@ pub(super) async fn adopt(
 pub(super) struct Adopted(Option<Joined>);
 
 impl Adopted {
-    pub(super) fn read(config: &Config) -> anyhow::Result<Self> {
-        Ok(Self(match Directory::of(config).note()? {
-            Some(Note::Joined(joined)) => Some(joined),
+    pub(super) fn read(markers: &MarkerFiles) -> anyhow::Result<Self> {
+        Ok(Self(match markers.read()?.adoption {
+            Some(Adoption::Joined(cluster)) => Some(parse_note(&cluster)?),
             _ => None,
         }))
     }
@@ -122,12 +126,16 @@ impl Adopted {
     }
 }
 
-async fn read_etcd(config: &Config) -> anyhow::Result<(SnapshotFile<File>, EtcdMember)> {
-    let (directory, config) = (Directory::of(config), config.clone());
+async fn read_etcd(
+    config: &Config,
+    takes_used_data: bool,
+) -> anyhow::Result<(SnapshotFile<File>, EtcdMember)> {
+    let directory = Directory::of(config);
+    let root = config.data_dir.clone();
     blocking(move || {
         let (file, etcd) = directory.read_etcd()?;
-        if etcd.snapshot.is_none() && !config.adopts_etcd_data {
-            return Err(DataDirError::Etcd { root: config.data_dir }.into());
+        if etcd.snapshot.is_none() && !takes_used_data {
+            return Err(DataDirError::Etcd { root }.into());
         }
         file.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         directory.make_room(etcd.snapshot.is_some())?;
@@ -153,10 +161,11 @@ fn alone_if_meant(config: &Config, mut report: Report) -> Report {
 }
 
 async fn complete(config: &Config, joined: Joined) -> anyhow::Result<()> {
-    let (directory, Decision { winner, last, .. }) = (Directory::of(config), joined.decision);
-    blocking(move || directory.complete(joined)).await?;
+    let directory = Directory::of(config);
+    let Decision { winner, last, .. } = joined.decision;
+    blocking(move || directory.complete(&joined)).await?;
     tracing::info!(
-        from = %MemberId(winner), last_entry = %last, old = %config.data_dir.join("member.etcd").display(),
+        from = %MemberId(winner), last_entry = %last, old = %config.data_dir.join(ETCD_BACKUP).display(),
         "took over etcd's data; the old files can be deleted once you are sure to stay"
     );
     Ok(())

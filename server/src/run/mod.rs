@@ -3,7 +3,6 @@
 //! Consensus and the peer port have a runtime of their own, so that a busy client port cannot delay heartbeats.
 
 mod adopt;
-pub(crate) mod identity;
 mod peer_port;
 mod ports;
 pub mod process;
@@ -15,12 +14,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use kvd_config::{Config, ETCD_VERSION, Topology};
+use kvd_member::Dialer;
 use kvd_member::fatal::FatalSignal;
+use kvd_member::lifecycle::{self, Ids};
 use kvd_member::net::Tcp;
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::give_way;
-use kvd_member::{Dialer, lifecycle};
 use kvd_net::encryption::Encryption;
 use kvd_storage::datadir::call_off_start;
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
@@ -31,7 +31,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::adopt::Adopted;
 use self::ports::Ports;
-use self::world::{Shared, open_world};
+use self::world::{Shared, member_config, open_world};
 use crate::backups::Backups;
 use crate::listen::{self, ConnectionLimits, Endpoint, Guard};
 use crate::service::convert::maintenance::quota_bytes;
@@ -197,12 +197,12 @@ async fn start(
     encryption: Encryption,
     shared: Shared,
 ) -> anyhow::Result<Arc<Node>> {
-    if !adopt::is_due(config)? {
+    let Some(first) = adopt::next_step(config)? else {
         return start_member(config, encryption, shared)?.await;
-    }
+    };
     let (status, shown) = watch::channel("starting".to_owned());
     let started = async {
-        adopt::adopt(config, &encryption, &shared.meters.tls, status).await?;
+        adopt::adopt(first, config, &encryption, &shared.meters.tls, status).await?;
         start_member(config, encryption, shared)?.await
     };
     tokio::select! {
@@ -249,25 +249,26 @@ async fn member(
         let meters = shared.meters.tls.clone();
         let peers = ports::bind_peers(&config, &encryption, &meters).await?;
         let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
-        let (mut member, world, state) = open_world(&config, dialer.clone(), shared).await?;
-        let adopted = Adopted::read(&config)?;
-        if state.membership().1.nodes.is_empty() {
-            member.founders.extend(adopted.members());
+        let (identified, world, live) = open_world(&config, dialer.clone(), shared).await?;
+        let Ids { cluster_id, member_id, members: mut founders } = identified.ids.clone();
+        let adopted = Adopted::read(&world.markers)?;
+        let in_state = live.state.membership().1.nodes.clone();
+        if in_state.is_empty() {
+            founders.extend(adopted.members());
         }
         // The other members call before the state is served.
-        let mut known = vec![(member.member_id, member.peer_urls.clone())];
-        known.extend(member.founders.clone().into_iter().chain(state.membership().1.nodes.clone()));
-        let (cluster, id) = (member.cluster_id, member.member_id);
-        let starting = lifecycle::open(member, world)?;
+        let mut known = vec![(member_id, config.initial_advertise_peer_urls.clone())];
+        known.extend(founders.clone().into_iter().chain(in_state));
+        let starting = lifecycle::open(identified, member_config(&config, founders), world, live)?;
         let side = Arc::clone(&starting.peer_side);
         let router = crate::peer::router(Arc::clone(&side));
-        let router = router.merge(adopted.router(Arc::clone(&side), id));
-        let members = peer_port::members(&config, encryption, side, dialer, cluster, meters);
+        let router = router.merge(adopted.router(Arc::clone(&side), member_id));
+        let members = peer_port::members(&config, encryption, side, dialer, cluster_id, meters);
         members.learn(known);
         let peers: Vec<_> = peers.into_iter().map(|port| port.only_for(members.screen())).collect();
-        anyhow::Ok((peers, router, starting, state))
+        anyhow::Ok((peers, router, starting))
     };
-    let (peers, router, starting, state) = match starting.await {
+    let (peers, router, starting) = match starting.await {
         Ok(ready) => ready,
         Err(error) => {
             let _nobody_waits = started.send(Err(error));
@@ -279,7 +280,7 @@ async fn member(
     for listener in peers {
         tokio::spawn(listen::serve(listener, router.clone(), stop.clone(), limits.clone()));
     }
-    let node = starting.start(state).await.map_err(anyhow::Error::from);
+    let node = starting.start().await.map_err(anyhow::Error::from);
     let failed = node.is_err();
     let _nobody_waits = started.send(node);
     if !failed {

@@ -7,22 +7,21 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use kvd_config::{ClusterState, Config};
-use kvd_core::ids::MemberId;
-use kvd_core::member_id;
+use anyhow::Context;
+use kvd_config::Config;
+use kvd_core::ids::{Incarnation, MemberId};
 use kvd_core::members::Rules;
-use kvd_core::state::State;
 use kvd_member::Dialer;
 use kvd_member::config::{MemberConfig, NodeLimits, World};
 use kvd_member::fatal::FatalSignal;
+use kvd_member::lifecycle::{Flags, Identified, InitialCluster, identify};
 use kvd_member::limits::{CHECKPOINT_BYTES, STATE_COMPARE_INTERVAL, STATE_SAMPLE_ENTRIES};
 use kvd_member::shutdown::Shutdown;
+use kvd_member::stores::LiveState;
 use kvd_member::stores::sled::SledStores;
 use kvd_member::threads::Threads;
-use kvd_storage::datadir::{DataDir, DataDirError, Identity};
+use kvd_storage::datadir::{DataDir, DataDirError};
 use kvd_storage::fs::{Disk, RealDisk};
-use kvd_storage::sled_store::OpenError;
 use kvd_storage::space::{Level, SpaceWatch, Thresholds};
 use kvd_telemetry::metrics::Meters;
 use kvd_telemetry::traces::Traces;
@@ -30,10 +29,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::identity::identity;
+use super::random_number;
 
 /// Size of a log segment. A few segments always exist, so they must be small compared to a small state.
-pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
+const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Free bytes that a start may need, to open the stores and to create new log segments.
 const START_BYTES: u64 = 4 * SEGMENT_BYTES + (16 << 20);
@@ -55,38 +54,43 @@ pub(super) struct Shared {
     pub(super) shutdown: Shutdown,
 }
 
-/// Opens everything that a member needs: its configuration, its environment and its state.
+/// Opens everything that a member needs: its ids, its environment and its state.
 pub(super) async fn open_world(
     config: &Config,
     dialer: Dialer,
     shared: Shared,
-) -> anyhow::Result<(MemberConfig, World, State)> {
+) -> anyhow::Result<(Identified, World, LiveState)> {
     let Shared { meters, traces, clients, fatal, shutdown } = shared;
     make_private(&config.data_dir)
         .with_context(|| format!("cannot create data directory {}", config.data_dir.display()))?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&config.data_dir));
     let mut data_dir = open_once_free(&disk, &config.data_dir).await?;
     let log = config.wal_dir.as_ref().map(std::path::absolute).transpose()?;
-    let (identity, members) = identity(config, &mut data_dir, log.as_deref(), &dialer).await?;
-    data_dir.keep_log_in(log.as_deref())?;
+    let initial = InitialCluster::of(config.clone(), dialer.clone());
+    let incarnation = Incarnation(random_number()?.max(1));
+    let identified = identify(
+        Flags::of(config),
+        &initial,
+        &mut data_dir,
+        log.as_deref(),
+        SEGMENT_BYTES,
+        incarnation,
+    )
+    .await?;
+    let markers = data_dir.markers();
     let wal = data_dir.wal().to_owned();
     let wal_disk = config.wal_dir.is_some().then(|| Arc::new(RealDisk::new(&wal)) as Arc<dyn Disk>);
     let free_bytes = meters.disk_free_bytes.clone();
     let folders = Folders { data: config.data_dir.clone(), log: config.wal_dir.clone() };
     let space = watch_space(folders, &disk, wal_disk, free_bytes, &shutdown)?;
-    if data_dir.divergence()?.is_diverged()
-        && let Some(kept) = data_dir.set_aside()?
-    {
-        tracing::warn!(kept = ?kept, "a state that differed from the majority's is set aside");
-    }
     // Deletes the reserve file if needed, so that a member can start on a full disk.
     if let Err(error) = space.0.make_room(START_BYTES) {
         tracing::warn!(%error, "the reserve file could not be deleted to free disk space");
     }
     // On a thread, because reading a large state takes seconds.
     let counted = meters.clone();
-    let opened = tokio::task::spawn_blocking(move || open_stores(data_dir, &counted));
-    let (stores, state, broken) = opened.await??;
+    let opened = tokio::task::spawn_blocking(move || SledStores::open(data_dir, &counted));
+    let (stores, live) = opened.await??;
     let room = {
         let watch = Arc::clone(&space.0);
         Arc::new(move |bytes| watch.make_room(bytes).unwrap_or(false))
@@ -99,9 +103,8 @@ pub(super) async fn open_world(
         wal,
         sync_delay: Arc::new(|| Duration::ZERO),
         segment_bytes: SEGMENT_BYTES,
-        incarnation: identity.incarnation,
+        markers,
         stores: Arc::new(stores),
-        broken,
         space: space.1,
         room,
         random: Arc::new(Mutex::new(rand::random::<u64>)),
@@ -110,7 +113,7 @@ pub(super) async fn open_world(
         fatal,
         shutdown,
     };
-    Ok((member_config(config, identity, members), world, state))
+    Ok((identified, world, live))
 }
 
 /// Creates a directory that only this user can read. An existing one keeps its mode, because the operator may have
@@ -141,38 +144,14 @@ async fn open_once_free(disk: &Arc<dyn Disk>, root: &Path) -> anyhow::Result<Dat
     }
 }
 
-/// Opens the stores and reads their state. If the checkpoints are broken, they are set aside, and the result is an
-/// empty state with the reason. The member then fetches the state from any peer, leader or not.
-fn open_stores(
-    data_dir: DataDir,
-    meters: &Meters,
-) -> anyhow::Result<(SledStores, State, Option<String>)> {
-    let (mut data_dir, reason) = match SledStores::open(data_dir, meters) {
-        Ok((stores, state)) => return Ok((stores, state, None)),
-        Err((data_dir, OpenError::Broken { reason })) => (data_dir, reason),
-        Err((_, error)) => bail!("{error}"),
-    };
-    let kept = data_dir.set_aside()?;
-    tracing::warn!(%reason, kept = ?kept, "broken checkpoints are set aside");
-    match SledStores::open(data_dir, meters) {
-        Ok((stores, state)) => Ok((stores, state, Some(reason))),
-        Err((_, error)) => bail!("{error}"),
-    }
-}
-
-fn member_config(
+/// The settings of a member that starts with these members.
+pub(super) fn member_config(
     config: &Config,
-    identity: Identity,
     founders: BTreeMap<MemberId, Vec<String>>,
 ) -> MemberConfig {
     MemberConfig {
         name: config.name.clone(),
-        member_id: identity.member,
-        cluster_id: identity.cluster,
-        founded: member_id::cluster(founders.keys()),
         founders,
-        may_found: config.initial_cluster_state == ClusterState::New,
-        force_new_cluster: config.force_new_cluster,
         peer_urls: config.initial_advertise_peer_urls.clone(),
         client_urls: config.advertise_client_urls.clone(),
         topology: config.topology,

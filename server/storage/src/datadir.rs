@@ -5,11 +5,7 @@
 //!   LOCK         held while the process lives
 //!   FORMAT       text: format version, cluster id, member id, incarnation, hash function, checksum
 //!   CURRENT      text: which state-<n> is live
-//!   DIVERGED     text, rarely there: the live state is not the majority's, and how often that was so
-//!   FOUNDING     in the beginning: the member's cluster may never have come about
-//!   AWAITED      rarely there: the member must have this entry before it takes part in an election
-//!   REMOVED      rarely there: the member was removed from its cluster, and does not start again
-//!   FORCED       rarely there: `--force-new-cluster` has acted, and every start since had the flag
+//!   FOUNDING, …  rarely there: the [`Markers`], which tell the next start what has happened
 //!   TIMES        the program's notes on when which revision was the newest
 //!   wal/         the log
 //!   state-<n>/   a checkpoint store
@@ -20,15 +16,11 @@
 //! with one clear line. The content of the log and of the states is not interpreted here.
 
 mod aside;
-mod awaited;
 mod beside;
-mod divergence;
 mod error;
 mod files;
-mod forced;
-mod founding;
 mod log_folder;
-mod removal;
+mod markers;
 mod texts;
 
 use std::io;
@@ -39,18 +31,16 @@ use kvd_core::codec::Format;
 use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 
 pub use self::aside::call_off_start;
-pub use self::awaited::{note_awaited, read_awaited};
 use self::beside::BESIDE;
 pub use self::beside::NewMemberDir;
-pub use self::divergence::Divergence;
 pub use self::error::DataDirError;
 use self::error::io_error;
-use self::files::{make_member_folder, read_text, replace_text};
-pub use self::forced::{forget_forced, note_forced, was_forced};
-pub use self::founding::settle;
+use self::files::{read_text, remove_file, replace_text};
 pub use self::log_folder::FoundLog;
 use self::log_folder::LogFolder;
-pub use self::removal::{forget_removal, is_removed, note_removed};
+pub use self::markers::{
+    ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers,
+};
 use self::texts::{Flaw, current_text, format_text, parse_current, parse_format};
 use crate::fs::Disk;
 
@@ -58,11 +48,6 @@ const MEMBER: &str = "member";
 const LOCK: &str = "member/LOCK";
 const FORMAT: &str = "member/FORMAT";
 const CURRENT: &str = "member/CURRENT";
-const DIVERGED: &str = "member/DIVERGED";
-const FOUNDING: &str = "member/FOUNDING";
-const AWAITED: &str = "member/AWAITED";
-const REMOVED: &str = "member/REMOVED";
-const FORCED: &str = "member/FORCED";
 const WAL: &str = "member/wal";
 
 /// The member that owns a data directory; written once.
@@ -149,14 +134,12 @@ impl DataDir {
     /// Deletes the identity, the state and the log in this folder. Only for a member whose cluster was never formed. If
     /// this is interrupted, the directory still belongs to that member.
     pub fn abandon(&mut self, log: &Path) -> Result<(), DataDirError> {
+        assert!(self.log.is_none(), "a log that is in use is never deleted");
         self.current = None;
-        let remove = |path: &Path| match self.disk.remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.io_error(error)),
-            _ => Ok(()),
-        };
-        for note in [CURRENT, AWAITED, REMOVED] {
-            remove(Path::new(note))?;
-        }
+        let remove = |path: &Path| remove_file(&*self.disk, &self.root, path);
+        remove(Path::new(CURRENT))?;
+        remove(&markers::path(markers::AWAITED))?;
+        remove(&markers::path(markers::REMOVED))?;
         self.remove_stale()?;
         // A folder outside the directory may contain files that are not kvd's.
         let in_log = self.disk.list(log).map_err(|error| self.io_error(error))?;
@@ -174,11 +157,10 @@ impl DataDir {
     pub fn create(&mut self, identity: Identity) -> Result<(), DataDirError> {
         assert!(self.identity.is_none(), "a data directory changes its owner never");
         self.disk.create_dir_all(Path::new(WAL)).map_err(|error| self.io_error(error))?;
-        founding::note(&*self.disk).map_err(|error| self.io_error(error))?;
-        self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
-        self.replace(FORMAT, &format_text(&identity, self.format))?;
         // Makes the name `member` itself durable.
         self.disk.sync_dir(Path::new("")).map_err(|error| self.io_error(error))?;
+        self.markers().write(&Marker::Founding(true))?;
+        self.replace(FORMAT, &format_text(&identity, self.format))?;
         self.identity = Some(identity);
         Ok(())
     }
@@ -203,9 +185,9 @@ impl DataDir {
         Ok(())
     }
 
-    /// Whether the member's cluster may never have been formed. If so, the log shows whether it was.
-    pub fn may_be_unused(&self) -> Result<bool, DataDirError> {
-        founding::is_noted(&*self.disk).map_err(|error| self.io_error(error))
+    /// The directory's marker files.
+    pub fn markers(&self) -> MarkerFiles {
+        MarkerFiles::new(Arc::clone(&self.disk), &self.root)
     }
 
     /// The path of the directory.
@@ -238,6 +220,7 @@ impl DataDir {
 
     /// Makes a finished state the live one, durably.
     pub fn switch(&mut self, number: u64) -> Result<(), DataDirError> {
+        assert!(self.identity.is_some(), "a state without FORMAT would make the directory damaged");
         self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
         self.replace(CURRENT, &current_text(number))?;
         self.current = Some(number);
@@ -278,7 +261,7 @@ impl DataDir {
         {
             return Err(DataDirError::Etcd { root: self.root.clone() });
         }
-        if self.disk.list(Path::new(BESIDE)).is_ok() {
+        if self.markers().read()?.restoring {
             return Err(DataDirError::HalfRestored { root: self.root.clone() });
         }
         let used = names.iter().any(|name| name == "CURRENT" || name.starts_with("state-"));

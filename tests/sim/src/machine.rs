@@ -11,10 +11,10 @@ mod recovery;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use kvd_core::ids::{Index, MemberId};
-use kvd_member::lifecycle::Joined;
 use kvd_member::node::Node;
 use kvd_member::stores::Stores;
 use kvd_member::stores::mem::MemStores;
+use kvd_storage::datadir::MarkerFiles;
 use kvd_storage::fs::SimDisk;
 use kvd_storage::log::RaftLog;
 use rand::SeedableRng;
@@ -32,6 +32,9 @@ pub const NAMES: [&str; 5] = ["m1", "m2", "m3", "m4", "m5"];
 
 /// Port for clients.
 pub const CLIENT_PORT: u16 = 2379;
+
+/// The name of the data directory in messages.
+const DATA_DIR: &str = "data";
 
 /// Settings that all members of a run share.
 #[derive(Clone, Copy, Debug)]
@@ -70,10 +73,8 @@ struct MachineState {
     stores: MemStores,
     /// Why the checkpoints are unusable, if they were lost.
     broken: Option<String>,
-    /// The random mark of its data directory.
+    /// The random mark of its next data directory.
     incarnation: u64,
-    /// Its role in a cluster that it was added to; `None` for founders.
-    joined: Option<Joined>,
     /// Whether it was removed from the cluster, or may have been.
     leaves: Leaves,
     /// The others are lost for good, and it starts with `--force-new-cluster`.
@@ -170,7 +171,6 @@ impl Machine {
             stores: MemStores::new(),
             broken: None,
             incarnation: index as u64 + 101,
-            joined: None,
             leaves: Leaves::No,
             goes_on_alone: false,
             rng: StdRng::seed_from_u64(seed),
@@ -265,8 +265,8 @@ impl Machine {
     /// How often in a row its state was rebuilt.
     #[must_use]
     pub fn rebuilds(&self) -> u32 {
-        let noted = self.state().stores.divergence();
-        noted.map_or(0, |noted| noted.rebuilds)
+        let markers = MarkerFiles::new(Arc::new(self.state().disk.clone()), DATA_DIR.as_ref());
+        markers.read().map_or(0, |markers| markers.divergence.rebuilds)
     }
 
     /// The running member, if it is up.

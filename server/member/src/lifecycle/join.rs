@@ -8,7 +8,8 @@ use kvd_core::ids::{ClusterId, MemberId};
 use kvd_proto::peer::{MembersReply, MembersRequest};
 use tokio::time::{Instant, sleep};
 
-use super::StartError;
+use super::error::Misfit;
+use super::facts::Ids;
 use crate::peer::dialer::Dialer;
 use crate::peer::pool::{accepts, stranger, within};
 
@@ -20,9 +21,6 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
-
-const NOBODY: &str = "no member named in --initial-cluster answers with the members of the cluster: start this one when \
-                      a majority serves";
 
 /// The members of the cluster, for a member that starts again, if any of them answers at once. The ids of members that
 /// were added later do not follow from the flags.
@@ -40,15 +38,12 @@ pub async fn members_now(
 
 /// Refuses to found a cluster of members that belong to one already. `named` are the members in the flags, `described`
 /// is the cluster that the flags describe.
-///
-/// # Errors
-/// One line with the probable mistake and what to do.
-pub async fn ensure_not_founded(
+pub(super) async fn ensure_not_founded(
     dialer: &Dialer,
     named: &BTreeMap<String, Vec<String>>,
     own_urls: &[String],
     described: ClusterId,
-) -> Result<(), StartError> {
+) -> Result<(), Misfit> {
     let others = named.values().filter(|urls| !is_same(urls, own_urls));
     let replies = join_all(others.map(|urls| ask(dialer, urls))).await.into_iter().flatten();
     let running = replies.filter(|reply| reply.cluster_id != described.0 && reply.applied > 0);
@@ -56,50 +51,25 @@ pub async fn ensure_not_founded(
     let running = ClusterId(newest.cluster_id);
     let was_added =
         newest.members.iter().any(|one| !one.started && is_same(&one.peer_urls, own_urls));
-    Err(StartError::Cluster(if was_added {
-        format!(
-            "this member was added to cluster {running}, which runs already: start it with --initial-cluster-state=existing"
-        )
-    } else {
-        format!(
-            "the members that --initial-cluster names belong to cluster {running} already, but the flags describe a new \
-             cluster {described}: to join, add this member with `kvctl member add` and start it with \
-             --initial-cluster-state=existing; else correct --initial-cluster or --initial-cluster-token"
-        )
-    }))
-}
-
-/// The ids of a new member, and its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joined {
-    /// The cluster.
-    pub cluster_id: ClusterId,
-    /// Its own id.
-    pub member_id: MemberId,
-    /// All members, with their peer URLs.
-    pub members: BTreeMap<MemberId, Vec<String>>,
+    Err(if was_added { Misfit::Added(running) } else { Misfit::Founded { running, described } })
 }
 
 /// Finds this member, by its peer URLs, in a cluster that it was added to; `named` are the members in its flags.
-///
-/// # Errors
-/// One line that says why it does not fit, and what to do.
-pub async fn join(
+pub(super) async fn join(
     dialer: &Dialer,
     named: &BTreeMap<String, Vec<String>>,
     own_urls: &[String],
-) -> Result<Joined, StartError> {
+) -> Result<Ids, Misfit> {
     let others: Vec<_> = named.values().filter(|urls| !is_same(urls, own_urls)).collect();
     let end = Instant::now() + PATIENCE;
     loop {
         let replies = join_all(others.iter().map(|urls| ask(dialer, urls))).await;
         // The member that has applied the most entries knows the newest membership.
         let newest = replies.into_iter().flatten().max_by_key(|reply| reply.applied);
-        let found = newest.ok_or_else(|| NOBODY.to_owned());
-        match found.and_then(|reply| find(reply, named, own_urls, |url| dialer.place(url))) {
-            Ok(joined) => return Ok(joined),
-            Err(reason) if Instant::now() >= end => return Err(StartError::Cluster(reason)),
-            Err(_) => {}
+        let reply = newest.ok_or(Misfit::NoResponse);
+        let found = reply.and_then(|reply| find(reply, named, own_urls, |url| dialer.place(url)));
+        if found.is_ok() || Instant::now() >= end {
+            return found;
         }
         sleep(PAUSE).await;
     }
@@ -119,43 +89,29 @@ fn find(
     named: &BTreeMap<String, Vec<String>>,
     own_urls: &[String],
     place: impl Fn(&str) -> String,
-) -> Result<Joined, String> {
+) -> Result<Ids, Misfit> {
     let places = |urls: &[String]| urls.iter().map(|url| place(url)).collect::<BTreeSet<_>>();
     let members = || reply.members.iter();
     let own = members()
         .find(|member| is_same(&member.peer_urls, own_urls))
         .or_else(|| members().find(|member| places(&member.peer_urls) == places(own_urls)));
-    let Some(own) = own else {
-        return Err(format!(
-            "the cluster has no member with the peer URLs {}: add it first, with `member add`",
-            own_urls.join(",")
-        ));
-    };
+    let own = own.ok_or_else(|| Misfit::NotAdded(own_urls.to_vec()))?;
+    let member_id = MemberId(own.member_id);
     if own.started {
-        return Err(format!(
-            "member {:x} has already been bootstrapped with another data directory: restore that \
-             directory, or remove the member from the cluster and add it anew",
-            own.member_id
-        ));
+        return Err(Misfit::Started(member_id));
     }
-    let (id, members) = (own.member_id, reply.members.iter());
     let members: BTreeMap<_, _> =
-        members.map(|member| (MemberId(member.member_id), member.peer_urls.clone())).collect();
+        members().map(|member| (MemberId(member.member_id), member.peer_urls.clone())).collect();
     let set = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
     let are_same = |of: &dyn Fn(&[String]) -> BTreeSet<String>| {
         let there: BTreeSet<_> = members.values().map(|urls| of(urls)).collect();
         there == named.values().map(|urls| of(urls)).collect()
     };
     if !are_same(&set) && !are_same(&places) {
-        let shown: Vec<_> = members.values().map(|urls| urls.join(",")).collect();
-        return Err(format!(
-            "--initial-cluster names {} members, but the cluster has {}, at {}: name just these",
-            named.len(),
-            members.len(),
-            shown.join(" and ")
-        ));
+        let present = members.values().map(|urls| urls.join(",")).collect();
+        return Err(Misfit::OtherMembers { named: named.len(), present });
     }
-    Ok(Joined { cluster_id: ClusterId(reply.cluster_id), member_id: MemberId(id), members })
+    Ok(Ids { cluster_id: ClusterId(reply.cluster_id), member_id, members })
 }
 
 fn is_same(one: &[String], other: &[String]) -> bool {
@@ -196,7 +152,7 @@ mod tests {
         let joined = found(&[("a", true), ("also-b", false)]).expect("it has two names");
         assert_eq!(joined.member_id, MemberId(2));
         let refused = |members: &[(&str, bool)], why: &str| {
-            let refused = found(members).expect_err("it does not fit");
+            let refused = found(members).expect_err("it does not fit").to_string();
             assert!(refused.contains(why), "{refused}");
         };
         refused(&[("a", true)], "add it first");

@@ -1,78 +1,162 @@
-//! Opens the log. If that fails, the error says what to do.
+//! Opens, reads and changes the log before consensus runs.
 
+use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kvd_core::ids::MemberId;
-use kvd_storage::fs::Disk;
-use kvd_storage::log::{LogError, RaftLog};
+use kvd_core::codec::Format;
+use kvd_core::ids::{Index, LogId, MemberId};
+use kvd_storage::datadir::{DataDir, FoundLog};
+use kvd_storage::log::{LogError, OnDurable, RaftLog};
+use tokio::sync::oneshot;
 
-use super::{StartError, Starting, World};
+use super::error::StartError;
+use crate::config::World;
 use crate::raft;
 use crate::threads::log_lane::{self, Random};
 
-pub(super) fn open_log(world: &World) -> Result<RaftLog, StartError> {
-    let (log, flusher) =
-        log_lane::open(&world.disk, &world.wal, world.segment_bytes, &world.random)
-            .map_err(|error| StartError::Storage(with_remedy(&error)))?;
-    let (delay, fatal) = (Arc::clone(&world.sync_delay), world.fatal.clone());
+/// Free bytes for a new FORMAT file, with room for the file system's own needs.
+const FORMAT_BYTES: u64 = 1 << 20;
+
+/// Opens the log, and starts its writer.
+pub(super) fn open(world: &World) -> Result<RaftLog, StartError> {
+    let opened = log_lane::open(&world.disk, &world.wal, world.segment_bytes, &world.random);
+    let (log, flusher) = opened.map_err(StartError::Log)?;
     let meters = world.meters.log.clone();
     log.on_frame(Box::new(move |times| meters.frame(times)));
+    let room = Arc::clone(&world.room);
+    let segment_bytes = world.segment_bytes;
     // The file system needs more room than the bytes themselves.
-    let (room, segment_bytes) = (Arc::clone(&world.room), world.segment_bytes);
     log.on_full(Box::new(move |bytes| room(bytes.max(segment_bytes))));
-    log_lane::start(world.threads, &log, flusher, delay, fatal)?;
+    let delay = Arc::clone(&world.sync_delay);
+    log_lane::start(world.threads, &log, flusher, delay, world.fatal.clone())
+        .map_err(StartError::Thread)?;
+    keep_format(world, &log)?;
     Ok(log)
 }
 
-impl Starting {
-    /// Refuses a checkpoint whose log does not hold even a vote: a member that forgot its vote could vote twice in a
-    /// term.
-    pub(super) fn check_log_was_never_used(&self) -> Result<(), StartError> {
-        match (self.log.state().vote, self.last_checkpoint()?) {
-            (None, Some(meta)) => Err(StartError::Storage(format!(
-                "the log is missing beside a checkpoint at index {}: restore the data directory \
-                 from a backup, or remove the member from the cluster and add it anew",
-                meta.applied.index
-            ))),
-            _ => Ok(()),
-        }
+/// Keeps the data directory's format as new as the entries in its log, and no newer, so that an older release can take
+/// over for as long as it can read them. A checkpoint waits for the log, so this covers its rows too.
+fn keep_format(world: &World, log: &RaftLog) -> Result<(), StartError> {
+    let stores = Arc::clone(&world.stores);
+    if stores.format() == Format::NEWEST {
+        return Ok(());
     }
+    // Release a91b04f stored users under the first format.
+    let applied = stores.live().meta()?.map_or(Index(0), |meta| meta.applied.index);
+    stores.require(raft::newest_format(log, applied).map_err(StartError::Entry)?)?;
 
-    /// Only a log tells which members belong to the cluster. Without one, the flags must describe the cluster for which
-    /// the data directory was made.
-    pub(super) fn check_founders(&self) -> Result<(), StartError> {
-        let (own, described) = (self.own.cluster_id, self.config.founded);
-        if !self.config.may_found || own == described {
+    let room = Arc::clone(&world.room);
+    let is_newest = AtomicBool::new(false);
+    log.before_entry(Box::new(move |entry| {
+        if is_newest.load(Ordering::Relaxed) {
             return Ok(());
         }
-        Err(StartError::Cluster(format!(
-            "this data directory belongs to cluster {own}, which has no entries yet, and the flags describe cluster \
-             {described}: give the directory's own --initial-cluster and --initial-cluster-token, or another --data-dir"
-        )))
-    }
+        let needed = raft::format(entry);
+        if needed > Format::First {
+            // On a full disk, this releases the reserve.
+            room(FORMAT_BYTES);
+            stores.require(needed).map_err(io::Error::other)?;
+            is_newest.store(needed == Format::NEWEST, Ordering::Relaxed);
+        }
+        Ok(())
+    }));
+    Ok(())
 }
 
-/// Whether a member has ever taken part in a cluster, according to its log.
-pub fn took_part(
-    disk: &Arc<dyn Disk>,
-    folder: &Path,
+/// Whether a member has taken part in a cluster, according to the log in a directory. It may have, if its log is not
+/// there; that is reported later, with a remedy.
+pub(super) fn took_part(
+    data_dir: &DataDir,
+    wal: &Path,
     segment_bytes: u64,
     member: MemberId,
 ) -> Result<bool, StartError> {
+    let _lock = match data_dir.find_log(wal)? {
+        FoundLog::Nothing => return Ok(false),
+        FoundLog::NotOurs => return Ok(true),
+        FoundLog::Own(lock) => lock,
+    };
     let random: Random = Arc::new(Mutex::new(|| 1));
-    let opened = log_lane::open(disk, folder, segment_bytes, &random);
-    let (log, _not_started) = opened.map_err(|error| StartError::Storage(with_remedy(&error)))?;
+    let opened = log_lane::open(data_dir.disk(), wal, segment_bytes, &random);
+    let (log, _not_started) = opened.map_err(StartError::Log)?;
     Ok(raft::took_part(&log, member))
 }
 
-/// Describes what is wrong with the log, and what to do unless the device or the program is at fault.
-fn with_remedy(error: &LogError) -> String {
-    match error {
-        LogError::Damaged { .. } | LogError::Missing { .. } | LogError::Record => format!(
-            "{error}: keep the data directory for an examination and restore it from a backup, \
-             or remove the member from the cluster and add it anew"
-        ),
-        other => other.to_string(),
+/// Whether the log has this entry, which must come after the purged ones. Blocks.
+pub(super) fn has_entry(log: &RaftLog, entry: LogId) -> Result<bool, LogError> {
+    let entries = log.read(entry.index, entry.index.next(), 1)?;
+    Ok(entries.first().is_some_and(|found| found.log_id == entry))
+}
+
+/// Drops all entries, so that the log begins after the last entry of a state.
+pub(super) async fn drop_entries(log: &RaftLog, applied: LogId) -> Result<(), StartError> {
+    let before = log.state();
+    let purged = before.purged.unwrap_or_default();
+    assert!(applied.index > purged.index, "the state covers more than the purged entries");
+    tracing::warn!(%applied, last = ?before.last, "dropping the log: the state is ahead of it or contradicts it");
+    durably(|done| {
+        log.truncate_after(before.purged, done);
+        log.purge(applied);
+    })
+    .await
+}
+
+/// Makes a change of the log, and waits until it is durable.
+pub(super) async fn durably(change: impl FnOnce(OnDurable)) -> Result<(), StartError> {
+    let (done, durable) = oneshot::channel();
+    change(Box::new(move |result| drop(done.send(result))));
+    let result = durable.await.unwrap_or_else(|_closed| Err(io::Error::other("it stopped")));
+    result.map_err(StartError::LogWrite)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use kvd_core::ids::Term;
+    use kvd_storage::fs::SimDisk;
+    use kvd_storage::log::{self, LogEntry};
+
+    use super::*;
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId { term: Term(term), node: MemberId(1), index: Index(index) }
+    }
+
+    /// A log of entries 1 to 3 of term 5.
+    fn three_entries() -> RaftLog {
+        let options = log::Options {
+            segment_bytes: 64 << 10,
+            spares: 1,
+            tail_bytes: 1 << 20,
+            frame_bytes_max: 32 << 10,
+            nonce: Box::new(|| 7),
+        };
+        let disk = Arc::new(SimDisk::new());
+        let (log, flusher) = RaftLog::open(disk, Path::new("wal"), options).unwrap();
+        log::spawn(flusher, |error| panic!("{error}")).unwrap();
+        let entries =
+            (1..=3).map(|index| LogEntry { log_id: id(5, index), payload: Bytes::new() }).collect();
+        log.append(entries, Box::new(|result| result.unwrap()));
+        log
+    }
+
+    #[test]
+    fn a_log_fits_a_state_that_ends_with_one_of_its_entries() {
+        for applied in [id(5, 1), id(5, 3)] {
+            assert!(has_entry(&three_entries(), applied).unwrap(), "state at {applied}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_log_that_contradicts_the_state_is_let_go() {
+        for applied in [id(5, 4), id(6, 2), id(6, 3), id(4, 9), id(6, 9)] {
+            let log = three_entries();
+            assert!(!has_entry(&log, applied).unwrap(), "at {applied}");
+            drop_entries(&log, applied).await.unwrap();
+            let log = log.state();
+            assert_eq!((log.purged, log.last), (Some(applied), Some(applied)), "at {applied}");
+        }
     }
 }

@@ -241,7 +241,7 @@ impl Parts<'_> {
             lease_lists: tokio::sync::Semaphore::new(crate::limits::LEASE_LISTS_MAX),
             roleless_writes: crate::request::write::Ration::default(),
             db_size: Box::new(move || stores.live().size_bytes().unwrap_or(0)),
-            disk: Arc::clone(&self.world.disk),
+            markers: self.world.markers.clone(),
             reclaim,
             space: self.world.space.clone(),
             ready: watch::Sender::new(false),

@@ -12,7 +12,7 @@ use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::{StateHash, View};
-use kvd_storage::fs::Disk;
+use kvd_storage::datadir::MarkerFiles;
 use kvd_storage::space::Level;
 use kvd_telemetry::traces::Traces;
 use prometheus_client::metrics::counter::Counter;
@@ -72,7 +72,7 @@ pub struct Node {
     /// Bytes that the state occupies on disk.
     pub(crate) db_size: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The data directory's files.
-    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) markers: MarkerFiles,
     pub(crate) reclaim: Reclaim,
     pub(crate) space: channel::Receiver<Level>,
     pub(crate) ready: channel::Sender<bool>,

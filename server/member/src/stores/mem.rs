@@ -1,5 +1,5 @@
 //! Stores in memory, which tests and the simulator use in place of sled. A simulated crash keeps exactly what was
-//! committed, even in the middle of a commit, or leaves checkpoints that cannot be used.
+//! committed, even in the middle of a commit.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,6 @@ use kvd_core::checkpoint::mem::{Fault, MemStore};
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::state::State;
-use kvd_storage::datadir::Divergence;
 
 use super::turns::Turn;
 use super::{FinishedStore, NewStore, Renewal, Renewed, Stores};
@@ -21,8 +20,6 @@ const RENEWAL_STEPS: u32 = 50;
 #[derive(Clone)]
 pub struct MemStores {
     live: Arc<Mutex<Arc<MemStore>>>,
-    broken: Option<String>,
-    divergence: Arc<Mutex<Divergence>>,
     installs: Arc<AtomicU64>,
 }
 
@@ -30,26 +27,13 @@ impl MemStores {
     /// A member that never had a checkpoint.
     #[must_use]
     pub fn new() -> Self {
-        Self::of(MemStore::new(), None, Divergence::default())
+        Self::of(MemStore::new())
     }
 
     /// What is left after the process died.
     #[must_use]
     pub fn crash(&self) -> Self {
-        Self::of(self.lock().crash(), None, self.noted().clone())
-    }
-
-    /// The stores that a start finds if the process died and its checkpoints cannot be used. They were set aside, an
-    /// empty store replaces them, and [`Self::broken`] gives the reason until the next crash.
-    #[must_use]
-    pub fn crash_broken(&self, reason: &str) -> Self {
-        Self::of(MemStore::new(), Some(reason.to_owned()), self.noted().clone())
-    }
-
-    /// Why the existing checkpoints cannot be used, if so: for [`World::broken`](crate::lifecycle::World).
-    #[must_use]
-    pub fn broken(&self) -> Option<String> {
-        self.broken.clone()
+        Self::of(self.lock().crash())
     }
 
     /// Decides how the next commit to the live store ends. After [`Fault::BeforeMeta`] the machine has no power
@@ -75,19 +59,12 @@ impl MemStores {
         self.installs.load(Ordering::Relaxed)
     }
 
-    fn of(store: MemStore, broken: Option<String>, divergence: Divergence) -> Self {
-        let live = Arc::new(Mutex::new(Arc::new(store)));
-        // A copy, so that the process that died cannot note anything for the next one.
-        let divergence = Arc::new(Mutex::new(divergence));
-        Self { live, broken, divergence, installs: Arc::default() }
+    fn of(store: MemStore) -> Self {
+        Self { live: Arc::new(Mutex::new(Arc::new(store))), installs: Arc::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<MemStore>> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn noted(&self) -> MutexGuard<'_, Divergence> {
-        self.divergence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -121,15 +98,6 @@ impl Stores for MemStores {
     }
 
     fn require(&self, _format: Format) -> Result<(), StoreError> {
-        Ok(())
-    }
-
-    fn divergence(&self) -> Result<Divergence, StoreError> {
-        Ok(self.noted().clone())
-    }
-
-    fn note_divergence(&self, divergence: &Divergence) -> Result<(), StoreError> {
-        *self.noted() = divergence.clone();
         Ok(())
     }
 }
@@ -216,17 +184,5 @@ mod tests {
         assert!(!survivor.is_cut());
         assert_eq!(content(&*survivor.live()).unwrap(), before);
         survivor.live().commit(&second).unwrap();
-    }
-
-    #[test]
-    fn broken_checkpoints_are_out_of_the_way_and_the_reason_is_told_once() {
-        let stores = MemStores::new();
-        stores.live().commit(&checkpoint(1).build()).unwrap();
-        assert_eq!(stores.broken(), None);
-        let found = stores.crash_broken("rotten");
-        assert_eq!(found.broken().as_deref(), Some("rotten"));
-        assert_eq!(found.live().meta().unwrap(), None);
-        let again = found.crash();
-        assert_eq!((again.broken(), again.live().meta().unwrap()), (None, None));
     }
 }

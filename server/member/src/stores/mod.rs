@@ -13,9 +13,16 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::state::State;
-use kvd_storage::datadir::Divergence;
 
 use self::turns::Turn;
+
+/// The state in the live store at a start.
+pub struct LiveState {
+    /// The state.
+    pub state: State,
+    /// Why the existing checkpoints were set aside, if they were. The state is then empty.
+    pub broken: Option<String>,
+}
 
 /// The stores of one member.
 pub trait Stores: Send + Sync {
@@ -39,13 +46,6 @@ pub trait Stores: Send + Sync {
 
     /// Raises that format durably, unless it is already this one or newer.
     fn require(&self, format: Format) -> Result<(), StoreError>;
-
-    /// The notes about states that differed from the majority's. While a difference is noted, the live store is not
-    /// used.
-    fn divergence(&self) -> Result<Divergence, StoreError>;
-
-    /// Notes this durably.
-    fn note_divergence(&self, divergence: &Divergence) -> Result<(), StoreError>;
 }
 
 /// A store that is being filled.

@@ -12,7 +12,7 @@ use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::outcome::Fatal;
 use kvd_core::state::{Options as StateOptions, State};
-use kvd_storage::datadir::{DataDir, Divergence};
+use kvd_storage::datadir::{DataDir, DataDirError};
 use kvd_storage::fs::Disk;
 use kvd_storage::receive::Receiver;
 use kvd_storage::sled_store::{Copied, OpenError, Rewrite, SledStore, StoreOptions};
@@ -21,7 +21,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use self::folder::{Folder, Home};
 use crate::stores::turns::Turn;
-use crate::stores::{FinishedStore, NewStore, Renewal, Renewed, Stores};
+use crate::stores::{FinishedStore, LiveState, NewStore, Renewal, Renewed, Stores};
 use crate::threads::{Threads, drop_aside};
 
 /// The folders of one data directory.
@@ -42,27 +42,27 @@ struct Shared {
 type IsLive = Arc<AtomicBool>;
 
 impl SledStores {
-    /// Opens the live store and the state in it, reading it once; creates the first store if there is none.
-    #[expect(
-        clippy::result_large_err,
-        reason = "happens once a start, and gives the directory back"
-    )]
-    pub fn open(
-        mut data_dir: DataDir,
-        meters: &Meters,
-    ) -> Result<(Self, State), (DataDir, OpenError)> {
+    /// Opens the live store and the state in it, reading it once; creates the first store if there is none. A store
+    /// that fails a check is set aside, and an empty one takes its place.
+    pub fn open(mut data_dir: DataDir, meters: &Meters) -> Result<(Self, LiveState), OpenError> {
         let disk = Arc::clone(data_dir.disk());
-        let syncs = &meters.store_syncs;
-        let opened = open_live(&mut data_dir, &disk, syncs);
-        match opened {
-            Ok((live, state)) => {
-                let (data_dir, syncs) = (Mutex::new(data_dir), syncs.clone());
-                let shared = Shared { data_dir, disk, live: Mutex::new(live), syncs };
-                Ok((Self { shared: Arc::new(shared) }, state))
+        let syncs = meters.store_syncs.clone();
+        let ((live, state), broken) = match open_live(&mut data_dir, &disk, &syncs) {
+            Err(OpenError::Broken { reason }) => {
+                let kept =
+                    data_dir.set_aside().map_err(|error| unusable(data_dir.root(), error))?;
+                tracing::warn!(%reason, ?kept, "broken checkpoints are set aside");
+                (open_live(&mut data_dir, &disk, &syncs)?, Some(reason))
             }
-            Err(error) => Err((data_dir, error)),
-        }
+            opened => (opened?, None),
+        };
+        let shared = Shared { data_dir: Mutex::new(data_dir), disk, live: Mutex::new(live), syncs };
+        Ok((Self { shared: Arc::new(shared) }, LiveState { state, broken }))
     }
+}
+
+fn unusable(root: &Path, error: DataDirError) -> OpenError {
+    OpenError::Io { dir: root.to_owned(), error: io::Error::other(error) }
 }
 
 fn open_live(
@@ -71,7 +71,7 @@ fn open_live(
     syncs: &Histogram,
 ) -> Result<(Arc<Home>, State), OpenError> {
     let root = data_dir.root().to_owned();
-    let at = |error| OpenError::Io { dir: root.clone(), error: io::Error::other(error) };
+    let at = |error| unusable(&root, error);
     if let Some(path) = data_dir.state() {
         let live = open_state(&path, disk, syncs)?;
         // Release a91b04f stored users under the first format.
@@ -220,14 +220,6 @@ impl Stores for SledStores {
     fn require(&self, format: Format) -> Result<(), StoreError> {
         self.shared.data_dir().require(format).map_err(failed)
     }
-
-    fn divergence(&self) -> Result<Divergence, StoreError> {
-        self.shared.data_dir().divergence().map_err(failed)
-    }
-
-    fn note_divergence(&self, divergence: &Divergence) -> Result<(), StoreError> {
-        self.shared.data_dir().note_divergence(divergence).map_err(failed)
-    }
 }
 
 struct New {
@@ -334,8 +326,7 @@ mod tests {
         let (cluster, member) = (ClusterId(1), MemberId(2));
         let identity = Identity { cluster, member, incarnation: Incarnation(3) };
         let data_dir = DataDir::open_or_create(disk, folder.path(), Some(identity)).unwrap();
-        let opened = SledStores::open(data_dir, &Meters::default()).map_err(|(_, error)| error);
-        let (stores, _state) = opened.unwrap();
+        let (stores, _state) = SledStores::open(data_dir, &Meters::default()).unwrap();
         let turns = Turns::default();
         let copy = stores.renew(0, turns.take_if_free().unwrap()).unwrap();
         assert!(turns.take_if_free().is_none());

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kvd_core::command::{AlarmChange, AlarmKind, Command};
 use kvd_core::ids::MemberId;
-use kvd_storage::datadir::Divergence;
+use kvd_storage::datadir::{Divergence, Marker};
 use tokio::time::Instant;
 
 use crate::Caller;
@@ -21,12 +21,11 @@ use crate::agreement::verdict::{Odd, Split, Told, Value, Verdict, is_unanimous, 
 use crate::limits::{STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX, STATE_UNDECIDED_MAX};
 use crate::node::Node;
 use crate::shutdown::Shutdown;
-use crate::stores::Stores;
 
 /// Compares until the member stops, or finds that its own state is wrong.
-pub(crate) async fn compare(node: Arc<Node>, stores: Arc<dyn Stores>, shutdown: Shutdown) {
+pub(crate) async fn compare(node: Arc<Node>, shutdown: Shutdown) {
     let interval = node.limits.state_compare_interval;
-    let mut comparison = Comparison::new(node, stores);
+    let mut comparison = Comparison::new(node);
     loop {
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
@@ -57,7 +56,6 @@ pub(crate) async fn compare(node: Arc<Node>, stores: Arc<dyn Stores>, shutdown: 
 /// This member's comparison with the others.
 struct Comparison {
     node: Arc<Node>,
-    stores: Arc<dyn Stores>,
     /// Since when a difference cannot be decided because a voter is silent.
     undecided_since: Option<Instant>,
     /// Whether the difference without a majority was logged.
@@ -67,9 +65,9 @@ struct Comparison {
 }
 
 impl Comparison {
-    fn new(node: Arc<Node>, stores: Arc<dyn Stores>) -> Self {
+    fn new(node: Arc<Node>) -> Self {
         let (undecided_since, agrees_since) = (None, None);
-        Self { node, stores, undecided_since, split_is_told: false, agrees_since }
+        Self { node, undecided_since, split_is_told: false, agrees_since }
     }
 
     /// Takes this member out of service, because its state differs from the majority's.
@@ -120,12 +118,12 @@ impl Comparison {
 
     /// Notes on disk that the state is wrong, and which members have the right one.
     async fn note(&self, majority: Vec<MemberId>) -> Result<Divergence, String> {
-        let stores = Arc::clone(&self.stores);
+        let markers = self.node.markers.clone();
         let note = move || {
-            let before = stores.divergence().map_err(|error| error.to_string())?;
+            let before = markers.read().map_err(|error| error.to_string())?.divergence;
             let rebuilds = before.rebuilds.saturating_add(1);
             let noted = Divergence { fetch_from: majority, rebuilds };
-            stores.note_divergence(&noted).map_err(|error| error.to_string())?;
+            markers.write(&Marker::Diverged(noted.clone())).map_err(|error| error.to_string())?;
             Ok(noted)
         };
         self.node.readers.run(note).await.ok_or("the readers have stopped")?
@@ -207,9 +205,11 @@ impl Comparison {
             return;
         }
         self.agrees_since = Some(now);
-        let stores = Arc::clone(&self.stores);
-        let forget = move || match stores.divergence() {
-            Ok(noted) if noted.rebuilds > 0 => stores.note_divergence(&Divergence::default()),
+        let markers = self.node.markers.clone();
+        let forget = move || match markers.read() {
+            Ok(noted) if noted.divergence.rebuilds > 0 => {
+                markers.write(&Marker::Diverged(Divergence::default()))
+            }
             other => other.map(|_nothing_noted| ()),
         };
         if let Some(Err(error)) = self.node.readers.run(forget).await {

@@ -65,7 +65,7 @@ impl Parts<'_> {
         let random = Arc::clone(&self.world.random);
         tokio::spawn(token_key::replace(Arc::clone(node), random, shutdown.clone()));
         tokio::spawn(availability::keep(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(comparison::compare(Arc::clone(node), stores, shutdown.clone()));
+        tokio::spawn(comparison::compare(Arc::clone(node), shutdown.clone()));
         tokio::spawn(upkeep::become_ready(
             Arc::clone(node),
             self.config.name.clone(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
 use kvd_core::mutants::{Mutant, active};
-use kvd_storage::datadir::note_removed;
+use kvd_storage::datadir::Marker;
 use tokio::time::Instant;
 
 use crate::limits::GREETING;
@@ -67,8 +67,9 @@ pub(crate) async fn ask(node: &Node, members: &Members) {
 async fn leave(node: &Node) {
     tracing::warn!(member = %node.own.member_id, "this member was removed from the cluster and stops");
     node.proposer.peers.note_removed();
-    let disk = Arc::clone(&node.disk);
-    if let Some(Err(error)) = node.readers.run(move || note_removed(&*disk)).await {
+    let markers = node.markers.clone();
+    if let Some(Err(error)) = node.readers.run(move || markers.write(&Marker::Removed(true))).await
+    {
         tracing::warn!(%error, "could not note on disk that this member was removed");
     }
     node.removed.begin();

@@ -9,7 +9,7 @@ use kvd_core::checkpoint::Meta;
 use kvd_core::command::{ClusterVersion, Command, Publish};
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
-use kvd_storage::datadir::settle;
+use kvd_storage::datadir::Marker;
 use kvd_storage::log::RaftLog;
 use tokio::sync::{mpsc, watch};
 
@@ -161,8 +161,10 @@ pub(crate) async fn become_ready(
     if node.proposer.peers.is_removed() || node.fence.is_raised() {
         return;
     }
-    let disk = Arc::clone(&node.disk);
-    if let Some(Err(error)) = node.readers.run(move || settle(&*disk)).await {
+    let markers = node.markers.clone();
+    if let Some(Err(error)) =
+        node.readers.run(move || markers.write(&Marker::Founding(false))).await
+    {
         tracing::debug!(%error, "could not note on disk that the cluster was formed");
     }
     node.ready.send_replace(true);

@@ -13,43 +13,31 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use kvd_backup::{begin_log, write_first_state};
 use kvd_config::Config;
-use kvd_core::codec::{with_crc, without_crc};
 use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId, Term};
 use kvd_core::snapshot::founding::Founding;
 use kvd_core::tables::Member;
 use kvd_etcd_files::{EtcdMember, Position, Seat, SnapshotFile};
-use kvd_storage::datadir::{DataDir, Identity, settle};
+use kvd_storage::datadir::{
+    ADOPTING, Adoption, DataDir, ETCD_BACKUP, Identity, Marker, MarkerFiles,
+};
 use kvd_storage::fs::RealDisk;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::agreement::{Decision, Report};
+use super::agreement::Decision;
 use crate::run::random_number;
 
 const MEMBER: &str = "member";
-const OLD: &str = "member.etcd";
-const NEW: &str = "adopting";
-const NOTE: &str = "member/ADOPTION";
 
 const FENCE: &str =
     "This is a data directory of kvd. To go back to etcd, replace `member` by `member.etcd`.\n";
-
-/// The content of ADOPTION.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Note {
-    /// The member has voted.
-    Voted(Report),
-    /// The member belongs to the new cluster, but may have no log yet.
-    Joining(Joined),
-    /// The directory is complete.
-    Joined(Joined),
-}
 
 /// The cluster that a member has joined.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -78,37 +66,8 @@ impl Directory {
         Ok(root)
     }
 
-    pub(super) fn has_etcd_data(&self) -> bool {
-        self.root.join("member/snap/db").exists()
-    }
-
-    pub(super) fn has_kvd_data(&self) -> bool {
-        self.root.join("member/FORMAT").exists()
-    }
-
-    /// Whether it has a snapshot of the first term, as only `etcdutl snapshot restore` writes it. The log tells whether
-    /// etcd has run since.
-    pub(super) fn was_restored(&self) -> bool {
-        let is_first =
-            |name: &str| name.starts_with("0000000000000001-") && name.ends_with(".snap");
-        has_file(&self.root.join("member/snap"), is_first)
-    }
-
-    /// Whether a process ended between moving etcd's files away and putting kvd's in their place.
-    pub(super) fn is_half_moved(&self) -> bool {
-        let has = |name: &str| self.root.join(name).exists();
-        !has(MEMBER) && has(OLD) && has("adopting/member")
-    }
-
-    /// The note in kvd's directory; `None` if it has none.
-    pub(super) fn note(&self) -> anyhow::Result<Option<Note>> {
-        let path = self.root.join(NOTE);
-        if !path.exists() {
-            return Ok(None);
-        }
-        let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let note = without_crc(&text).and_then(|text| serde_json::from_str(text).ok());
-        note.map(Some).with_context(|| format!("{} is damaged", path.display()))
+    pub(super) fn markers(&self) -> MarkerFiles {
+        markers_in(&self.root)
     }
 
     /// Locks and checks all of etcd's data.
@@ -131,22 +90,23 @@ impl Directory {
                 log.display()
             );
         }
-        let old = self.root.join(OLD);
+        let old = self.root.join(ETCD_BACKUP);
         if old.exists() {
             ensure!(
                 is_restored,
                 "{} has the data of an etcd that was taken over earlier: move it away first",
                 old.display()
             );
-            let mut names = (1..u32::MAX).map(|number| self.root.join(format!("{OLD}.{number}")));
+            let mut names =
+                (1..u32::MAX).map(|number| self.root.join(format!("{ETCD_BACKUP}.{number}")));
             fs::rename(&old, names.find(|name| !name.exists()).context("no name is free")?)?;
         }
-        Ok(remove(&self.root.join(NEW))?)
+        Ok(remove(&self.root.join(ADOPTING))?)
     }
 
     /// Creates the new member beside etcd's files, without a state and a log.
     pub(super) fn prepare(&self, etcd: &EtcdMember) -> anyhow::Result<DataDir> {
-        let root = self.root.join(NEW);
+        let root = self.root.join(ADOPTING);
         remove(&root)?;
         fs::create_dir(&root)?;
         let identity = Identity {
@@ -155,7 +115,7 @@ impl Directory {
             incarnation: Incarnation(random_number()?.max(1)),
         };
         let new = DataDir::open_or_create(Arc::new(RealDisk::new(&root)), &root, Some(identity))?;
-        settle(&**new.disk())?;
+        new.markers().write(&Marker::Founding(false))?;
         fs::write(root.join("member/snap"), FENCE)?;
         Ok(new)
     }
@@ -179,48 +139,42 @@ impl Directory {
     }
 
     /// Puts the new member, with this note, in the place of etcd's files.
-    pub(super) fn replace_etcd(&self, note: &Note) -> anyhow::Result<()> {
-        let new = self.root.join(NEW);
-        write_note(&new, note)?;
+    pub(super) fn replace_etcd(&self, note: Adoption) -> anyhow::Result<()> {
+        let new = self.root.join(ADOPTING);
+        markers_in(&new).write(&Marker::Adoption(note))?;
         sync(&new)?;
         sync(&self.root)?;
-        fs::rename(self.root.join(MEMBER), self.root.join(OLD))?;
+        fs::rename(self.root.join(MEMBER), self.root.join(ETCD_BACKUP))?;
         sync(&self.root)?;
         self.complete_move()
     }
 
     pub(super) fn complete_move(&self) -> anyhow::Result<()> {
-        fs::rename(self.root.join(NEW).join(MEMBER), self.root.join(MEMBER))?;
+        fs::rename(self.root.join(ADOPTING).join(MEMBER), self.root.join(MEMBER))?;
         sync(&self.root)?;
-        Ok(remove(&self.root.join(NEW))?)
-    }
-
-    /// Replaces the note of a member that has moved etcd's files.
-    pub(super) fn replace_note(&self, note: &Note) -> anyhow::Result<()> {
-        write_note(&self.root, note)
+        Ok(remove(&self.root.join(ADOPTING))?)
     }
 
     /// Begins the log after the cluster's first state. A member without that state then fetches one when it starts, and
     /// can neither vote nor found a cluster before.
-    pub(super) fn complete(&self, joined: Joined) -> anyhow::Result<()> {
+    pub(super) fn complete(&self, joined: &Joined) -> anyhow::Result<()> {
         let mut new = DataDir::open(Arc::new(RealDisk::new(&self.root)), &self.root)?;
         new.keep_log_in(self.wal_dir.as_ref().map(std::path::absolute).transpose()?.as_deref())?;
         let Position { term, index } = joined.decision.first;
         let first = LogId { term: Term(term), node: MemberId(0), index: Index(index) };
         begin_log(new.disk(), new.wal(), first, random_number()?)?;
-        self.replace_note(&Note::Joined(joined))
+        let note = Adoption::Joined(serde_json::to_string(joined)?);
+        Ok(new.markers().write(&Marker::Adoption(note))?)
     }
 }
 
-/// Replaces the note atomically and durably.
-fn write_note(root: &Path, note: &Note) -> anyhow::Result<()> {
-    let path = root.join(NOTE);
-    let temporary = path.with_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(with_crc(serde_json::to_string(note)? + "\n").as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    Ok(sync(&root.join(MEMBER))?)
+/// Parses the JSON in ADOPTION.
+pub(super) fn parse_note<T: DeserializeOwned>(json: &str) -> anyhow::Result<T> {
+    serde_json::from_str(json).context("member/ADOPTION is damaged")
+}
+
+fn markers_in(root: &Path) -> MarkerFiles {
+    MarkerFiles::new(Arc::new(RealDisk::new(root)), root)
 }
 
 fn has_file(folder: &Path, fits: impl Fn(&str) -> bool) -> bool {

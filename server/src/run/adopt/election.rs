@@ -6,10 +6,11 @@ use std::fs::File;
 use anyhow::Context as _;
 use kvd_etcd_files::{EtcdMember, Position, Seat, SnapshotFile};
 use kvd_member::Dialer;
+use kvd_storage::datadir::{Adoption, Marker};
 use tokio::sync::watch;
 
 use super::agreement::{Decision, Report, Stage, Step, next_step, next_step_alone};
-use super::directory::{Directory, Joined, Note};
+use super::directory::{Directory, Joined};
 use super::{POLL, Progress, blocking, reports};
 
 /// A member in the election.
@@ -33,7 +34,7 @@ impl Election {
         mut self,
         dialer: &Dialer,
         progress: &mut Progress,
-    ) -> anyhow::Result<Joined> {
+    ) -> anyhow::Result<()> {
         let mut converted = None;
         loop {
             let own = self.report.borrow().clone();
@@ -67,14 +68,14 @@ impl Election {
                 }
                 (Step::Back(candidate), _) => {
                     let report = Report { stage: Stage::Backs(candidate), ..own };
-                    self.note_without_state(Note::Voted(report.clone())).await?;
+                    self.note_without_state(Adoption::Voted(serde_json::to_string(&report)?))
+                        .await?;
                     self.report.send_replace(report);
                 }
                 (Step::Found, Some(first)) => return self.found(own.etcd, first).await,
                 (Step::Join(decision, members), _) => {
-                    let joined = Joined { decision, members };
-                    self.note_without_state(Note::Joining(joined.clone())).await?;
-                    return Ok(joined);
+                    let joined = serde_json::to_string(&Joined { decision, members })?;
+                    return self.note_without_state(Adoption::Joining(joined)).await;
                 }
             }
             tokio::time::sleep(POLL).await;
@@ -90,26 +91,25 @@ impl Election {
         Ok(first)
     }
 
-    async fn found(&self, etcd: EtcdMember, first: Position) -> anyhow::Result<Joined> {
+    async fn found(&self, etcd: EtcdMember, first: Position) -> anyhow::Result<()> {
         let decision =
             Decision { winner: etcd.id, last: etcd.last, snapshot: etcd.snapshot, first };
         let members = etcd.members.into_values().map(|seat| (seat.id, seat.peer_urls)).collect();
-        let joined = Joined { decision, members };
-        let (directory, note) = (self.directory.clone(), Note::Joining(joined.clone()));
-        blocking(move || directory.replace_etcd(&note)).await?;
-        Ok(joined)
+        let note = Adoption::Joining(serde_json::to_string(&Joined { decision, members })?);
+        let directory = self.directory.clone();
+        blocking(move || directory.replace_etcd(note)).await
     }
 
     /// Makes the note durable. With the first one, a member without a state takes the place of etcd's files.
-    async fn note_without_state(&mut self, note: Note) -> anyhow::Result<()> {
+    async fn note_without_state(&mut self, note: Adoption) -> anyhow::Result<()> {
         let (directory, file) = (self.directory.clone(), self.file.take());
         let etcd = self.report.borrow().etcd.clone();
         blocking(move || match file {
             Some(_locked) => {
                 directory.prepare(&etcd)?;
-                directory.replace_etcd(&note)
+                directory.replace_etcd(note)
             }
-            None => directory.replace_note(&note),
+            None => Ok(directory.markers().write(&Marker::Adoption(note))?),
         })
         .await
     }

@@ -207,7 +207,7 @@ mod tests {
         drop(dir);
 
         let mut dir = open();
-        assert!(dir.may_be_unused().unwrap());
+        assert!(dir.markers().read().unwrap().founding);
         assert_eq!(open_log(&dir, outside), "own");
         dir.abandon(outside).unwrap();
         assert_eq!((dir.identity(), open_log(&dir, outside)), (None, "nothing"));

@@ -9,6 +9,9 @@ use kvd_storage::fs::{Lie, Operation, SimDisk};
 
 use super::{Machine, NAMES};
 
+/// Selects the files that have the log's entries.
+const SEGMENTS: &str = ".seg";
+
 /// The contents of a machine's disk and stores at one moment.
 #[derive(Clone)]
 pub struct Image {
@@ -73,17 +76,17 @@ impl Machine {
 
     /// Flips one bit on the device; false if there is no data yet.
     pub fn rot(&self, seed: u64) -> bool {
-        self.state().disk.rot("wal", seed).is_some()
+        self.state().disk.rot(SEGMENTS, seed).is_some()
     }
 
     /// After this many correct reads of the log, one read returns a flipped bit; the medium stays intact.
     pub fn misread(&self, after: u64, seed: u64) {
-        self.state().disk.lie(Lie::ReadsOther, "wal", after..after + 1, seed);
+        self.state().disk.lie(Lie::ReadsOther, SEGMENTS, after..after + 1, seed);
     }
 
     /// The same in the newest part of its log.
     pub fn rot_newest(&self, seed: u64) -> bool {
-        self.state().disk.rot_newest("wal", seed).is_some()
+        self.state().disk.rot_newest(SEGMENTS, seed).is_some()
     }
 
     /// Everything is lost, as after a replacement of the device. Its host must not run.
@@ -98,9 +101,8 @@ impl Machine {
     /// All checkpoints are lost; the log stays. Its host must not run.
     pub fn lose_checkpoints(&self) {
         let mut state = self.state();
-        let reason = "lost by the simulator";
-        state.stores = state.stores.crash_broken(reason);
-        state.broken = Some(reason.to_owned());
+        state.stores = MemStores::new();
+        state.broken = Some("lost by the simulator".to_owned());
     }
 
     /// The clock jumps ahead, as if this member had stood still for that time.
@@ -156,7 +158,7 @@ impl Machine {
         state.disk = disk;
         state.stores = match &state.broken {
             None => state.stores.crash(),
-            Some(reason) => state.stores.crash_broken(reason),
+            Some(_) => MemStores::new(),
         };
         state.cut = Arc::default();
         state.stopped = None;

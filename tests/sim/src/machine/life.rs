@@ -8,16 +8,18 @@ use kvd::credentials::Credentials;
 use kvd::listen::{self, ConnectionLimits, Endpoint, Guard, Port};
 use kvd::service;
 use kvd_config::{AuthConfig, Url};
-use kvd_core::ids::{ClusterId, Incarnation};
+use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 use kvd_core::members::Rules;
 use kvd_core::state::{Options as StateOptions, State as StoredState};
+use kvd_member::Dialer;
 use kvd_member::config::{MemberConfig, NodeLimits, World};
 use kvd_member::fatal::FatalSignal;
-use kvd_member::lifecycle::Joined;
+use kvd_member::lifecycle::{self, Identified, Ids, InitialCluster, Misfit, Refusal, StartError};
 use kvd_member::node::Node;
 use kvd_member::shutdown::Shutdown;
+use kvd_member::stores::LiveState;
 use kvd_member::threads::Threads;
-use kvd_member::{Dialer, lifecycle};
+use kvd_storage::datadir::DataDir;
 use kvd_storage::fs::Disk;
 use kvd_storage::space::{Level, SpaceWatch, Thresholds};
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
@@ -27,13 +29,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
-use super::{CLIENT_PORT, Machine, MachineState, NAMES, Stop, id};
+use super::{CLIENT_PORT, DATA_DIR, Machine, MachineState, NAMES, Stop, id};
 use crate::encryption;
 use crate::net::{SimNet, certified};
 
 const PEER_PORT: u16 = 2380;
 
-const CLUSTER: ClusterId = ClusterId(7);
+pub(super) const CLUSTER: ClusterId = ClusterId(7);
 
 /// Size of a log segment: small, so that many are started and recycled.
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -90,7 +92,8 @@ impl Machine {
 
     async fn start(&self, fatal: &FatalSignal, shutdown: &Shutdown) -> Result<Arc<Node>, String> {
         let text = |error: &dyn std::error::Error| error.to_string();
-        let config = self.config().await;
+        let (identified, data_dir) = self.identify().await.map_err(|e| text(&e))?;
+        let config = self.config(identified.ids.members.clone());
         let (acceptor, _) = self.both_ends();
         let guard = Guard::new(Endpoint::Peer, acceptor, false, TlsMeters::default());
         let bind = async |urls: Vec<String>| {
@@ -99,15 +102,16 @@ impl Machine {
         };
         let peers = bind(self.peer_url(self.index)).await?;
         let clients = bind(url(self.index, CLIENT_PORT)).await?;
-        let (world, seed) = self.world(fatal, shutdown).map_err(|e| text(&e))?;
+        let (world, seed) = self.world(&data_dir, fatal, shutdown).map_err(|e| text(&e))?;
         let state = StoredState::open(world.stores.live(), StateOptions::DEFAULT);
         let state = state.map_err(|e| text(&e))?;
-        let starting = lifecycle::open(config, world).map_err(|e| text(&e))?;
+        let live = LiveState { state, broken: self.state().broken.clone() };
+        let starting = lifecycle::open(identified, config, world, live).map_err(|e| text(&e))?;
         self.state().log = Some(starting.log());
         let router = kvd::peer::router(Arc::clone(&starting.peer_side));
         let limits = ConnectionLimits::of_peers();
         tokio::spawn(listen::serve(peers, router, shutdown.clone(), limits));
-        let node = starting.start(state).await.map_err(|e| text(&e))?;
+        let node = starting.start().await.map_err(|e| text(&e))?;
         let metrics = Arc::new(Metrics::new(
             NAMES[self.index],
             "3.6.0",
@@ -145,40 +149,55 @@ impl Machine {
         Dialer::new(Arc::new(SimNet), self.both_ends().1)
     }
 
-    /// Its identity in the cluster: founders compute it, added members are told.
-    async fn identity(&self) -> Joined {
-        let founders = self.flags.members;
-        if self.index < founders {
-            let members = (0..founders).map(|index| (id(index), self.peer_url(index))).collect();
-            return Joined { cluster_id: CLUSTER, member_id: id(self.index), members };
+    /// Its `--initial-…` flags. Ids follow from the index instead of a hash, so that logs are easy to read.
+    fn initial_cluster(&self) -> InitialCluster {
+        let indexes = 0..self.flags.members.max(self.index + 1);
+        let members = indexes.clone().map(|index| (id(index), self.peer_url(index))).collect();
+        InitialCluster {
+            dialer: self.dialer(),
+            named: indexes.map(|index| (NAMES[index].to_owned(), self.peer_url(index))).collect(),
+            own_urls: self.peer_url(self.index),
+            founder: Ids { cluster_id: CLUSTER, member_id: id(self.index), members },
+            verify: Box::new(|| Ok(())),
         }
-        let dialer = self.dialer();
-        let named = (0..=self.index).map(|index| (NAMES[index].to_owned(), self.peer_url(index)));
-        let named: BTreeMap<_, _> = named.collect();
-        let known = self.state().joined.clone();
-        if let Some(joined) = known {
-            let members = lifecycle::members_now(&dialer, &named, CLUSTER).await;
-            return Joined { members: members.unwrap_or(joined.members), ..joined };
-        }
+    }
+
+    /// Locks the data directory, and settles the member's ids.
+    async fn identify(&self) -> Result<(Identified, DataDir), StartError> {
+        let flags = lifecycle::Flags {
+            joins: self.index >= self.flags.members,
+            force_new_cluster: self.state().goes_on_alone,
+            described: CLUSTER,
+            ..lifecycle::Flags::default()
+        };
+        let initial = self.initial_cluster();
+        let incarnation = Incarnation(self.state().incarnation);
+        let disk = Arc::new(self.state().disk.clone());
+        let mut data_dir = DataDir::open(disk, DATA_DIR.as_ref())?;
         loop {
-            // The nemesis restarts it until it was added.
-            if let Ok(joined) = lifecycle::join(&dialer, &named, &self.peer_url(self.index)).await {
-                self.state().joined = Some(joined.clone());
-                return joined;
+            match lifecycle::identify(
+                flags,
+                &initial,
+                &mut data_dir,
+                None,
+                SEGMENT_BYTES,
+                incarnation,
+            )
+            .await
+            {
+                // A supervisor restarts it until it was added, and reaches a member.
+                Err(StartError::Refused(Refusal::Misfit(
+                    Misfit::NotAdded(_) | Misfit::NoResponse,
+                ))) => {}
+                identified => return Ok((identified?, data_dir)),
             }
         }
     }
 
-    async fn config(&self) -> MemberConfig {
-        let Joined { cluster_id, member_id, members } = self.identity().await;
+    fn config(&self, founders: BTreeMap<MemberId, Vec<String>>) -> MemberConfig {
         MemberConfig {
             name: NAMES[self.index].to_owned(),
-            member_id,
-            cluster_id,
-            founders: members,
-            founded: cluster_id,
-            may_found: self.index < self.flags.members,
-            force_new_cluster: self.state().goes_on_alone,
+            founders,
             topology: None,
             avoids_leadership: false,
             peer_urls: self.peer_url(self.index),
@@ -203,13 +222,18 @@ impl Machine {
         }
     }
 
-    fn world(&self, fatal: &FatalSignal, shutdown: &Shutdown) -> std::io::Result<(World, u64)> {
+    fn world(
+        &self,
+        data_dir: &DataDir,
+        fatal: &FatalSignal,
+        shutdown: &Shutdown,
+    ) -> std::io::Result<(World, u64)> {
         let mut state = self.state();
         state.lives += 1;
         let seed = state.rng.random();
         let mut random = StdRng::seed_from_u64(seed);
         let slow = Arc::clone(&self.state);
-        let disk: Arc<dyn Disk> = Arc::new(state.disk.clone());
+        let disk = Arc::clone(data_dir.disk());
         let (room, space) = watch_space(&disk)?;
         let world = World {
             clients: tokio::runtime::Handle::current(),
@@ -218,12 +242,11 @@ impl Machine {
             threads: Threads::Simulated,
             dialer: self.dialer(),
             disk,
-            wal: "wal".into(),
+            wal: data_dir.wal().to_owned(),
             sync_delay: Arc::new(move || sync_delay(&slow)),
             segment_bytes: SEGMENT_BYTES,
-            incarnation: Incarnation(state.incarnation),
+            markers: data_dir.markers(),
             stores: Arc::new(state.stores.clone()),
-            broken: state.broken.clone(),
             space,
             room: Arc::new(move |bytes| room.make_room(bytes).unwrap_or(false)),
             random: Arc::new(Mutex::new(move || random.random())),

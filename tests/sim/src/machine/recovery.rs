@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvd_core::command::Membership;
+use kvd_core::ids::Incarnation;
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::founding::Founding;
 use kvd_etcd_files::{FileError, SnapshotFile};
 use kvd_member::stores::Stores as _;
+use kvd_storage::datadir::{DataDir, Identity, Marker};
 use kvd_storage::fs::Disk;
 
-use super::{Machine, id};
+use super::life::CLUSTER;
+use super::{DATA_DIR, Machine, id};
 
 impl Machine {
     /// Creates a new member from a snapshot, as `kvctl snapshot restore` does for each founder, with the revision
@@ -24,6 +27,12 @@ impl Machine {
             (0..self.flags.members).map(|index| (id(index), self.peer_url(index))).collect();
         let members = Membership { voters: vec![nodes.keys().copied().collect()], nodes };
         let disk: Arc<dyn Disk> = Arc::new(self.state().disk.clone());
+        let incarnation = Incarnation(self.state().incarnation);
+        let identity = Identity { cluster: CLUSTER, member: id(self.index), incarnation };
+        let data_dir =
+            DataDir::open_or_create(Arc::clone(&disk), DATA_DIR.as_ref(), Some(identity));
+        let data_dir = data_dir.expect("the disk is well");
+        data_dir.markers().write(&Marker::Founding(false)).expect("the disk is well");
         let mut store = self.state().stores.create().expect("memory has room");
         let mut put = |piece| {
             let put = match piece {
@@ -44,7 +53,7 @@ impl Machine {
         rows.into_iter().for_each(put);
         let store = store.finish(&meta).and_then(|store| store.make_live());
         store.expect("memory has room");
-        let begun = kvd_backup::begin_log(&disk, "wal".as_ref(), meta.applied, 1);
+        let begun = kvd_backup::begin_log(&disk, data_dir.wal(), meta.applied, 1);
         begun.expect("the disk is well");
     }
 

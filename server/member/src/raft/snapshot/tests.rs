@@ -6,7 +6,6 @@ use kvd_core::checkpoint::CheckpointStore;
 use kvd_core::codec::Format;
 use kvd_core::command::{Entry, Membership};
 use kvd_core::ids::{Index, MemberId, Term};
-use kvd_storage::datadir::Divergence;
 use kvd_storage::fs::SimDisk;
 use kvd_storage::log::{Flusher, LogEntry, Options as LogOptions, Step};
 use tokio::sync::mpsc;
@@ -76,14 +75,6 @@ impl Stores for Busy {
 
     fn require(&self, format: Format) -> Result<(), StoreError> {
         self.stores.require(format)
-    }
-
-    fn divergence(&self) -> Result<Divergence, StoreError> {
-        self.stores.divergence()
-    }
-
-    fn note_divergence(&self, divergence: &Divergence) -> Result<(), StoreError> {
-        self.stores.note_divergence(divergence)
     }
 }
 

@@ -1,0 +1,346 @@
+//! Executes the steps of a start from the open log to the running node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kvd_core::command::Membership;
+use kvd_core::excess::{check_name, check_urls};
+use kvd_core::ids::{Index, LogId, MemberId};
+use kvd_core::state::{Options as StateOptions, State};
+use kvd_storage::datadir::Marker;
+use kvd_storage::log::RaftLog;
+
+use super::error::{Lack, StartError};
+use super::facts::{Facts, Opened, Search, StateFacts};
+use super::fetch::Fetcher;
+use super::identity::Identified;
+use super::plan::{Plan, Question, plan};
+use super::{alone, log, roll_call};
+use crate::config::{MemberConfig, World};
+use crate::fence::Fence;
+use crate::node::{Node, Parts};
+use crate::peer::identity::Identity;
+use crate::peer::pool::Peers;
+use crate::peer_side::{self, PeerSide};
+use crate::raft::{self, Installer, SnapshotSender};
+use crate::stores::LiveState;
+use crate::threads::{ReaderPool, log_lane};
+
+/// Rate limit of one snapshot transfer, in bytes per second: it leaves room on a gigabit network for other traffic.
+const SNAPSHOT_BYTES_PER_SECOND: u64 = 100 << 20;
+
+/// A member that is starting: its peer port can be served already.
+pub struct Starting {
+    facts: Facts,
+    config: MemberConfig,
+    world: World,
+    own: Identity,
+    state: State,
+    peers: Peers,
+    /// Readers for consensus: the log's older entries, and snapshots between members.
+    readers: ReaderPool,
+    log: RaftLog,
+    installer: Installer,
+    sender: SnapshotSender,
+    fence: Fence,
+    /// Answers the peers.
+    pub peer_side: Arc<PeerSide>,
+}
+
+/// Opens the log. After this the peer port may be served, so that peers can identify this member.
+pub fn open(
+    Identified { ids, incarnation, mut facts }: Identified,
+    config: MemberConfig,
+    world: World,
+    LiveState { state, broken }: LiveState,
+) -> Result<Starting, StartError> {
+    for (flag, checked) in [
+        ("name", check_name(&config.name)),
+        ("advertise-client-urls", check_urls(&config.client_urls)),
+        ("initial-advertise-peer-urls", check_urls(&config.peer_urls)),
+    ] {
+        checked.map_err(|excess| StartError::Flag(flag, excess))?;
+    }
+    let own = Identity { cluster_id: ids.cluster_id, member_id: ids.member_id, incarnation };
+    let log = log::open(&world)?;
+    let found = log.state();
+    facts.opened = Some(Opened {
+        last: found.last,
+        purged: found.purged.map_or(Index(0), |purged| purged.index),
+        has_vote: found.vote.is_some(),
+        checkpoint: world.stores.live().meta()?.map(|meta| meta.applied.index),
+        broken,
+    });
+    facts.state = state_facts(&state, &world, own)?;
+
+    let readers = ReaderPool::start(world.threads).map_err(StartError::Thread)?;
+    let stores = Arc::clone(&world.stores);
+    let installer = Installer::new(stores, log.clone(), readers.clone(), StateOptions::DEFAULT);
+    let fence = Fence::new();
+    let sender = SnapshotSender::new(readers.clone(), SNAPSHOT_BYTES_PER_SECOND, fence.clone());
+    let peers =
+        Peers::new(own, config.peer_urls.clone(), world.dialer.clone(), world.meters.peers.clone());
+    let peer_side = Arc::new(PeerSide::new(peer_side::Parts {
+        own,
+        process: log_lane::draw(&world.random).max(1),
+        log: log.clone(),
+        snapshot_sender: sender.clone(),
+        space: world.space.clone(),
+        fatal: world.fatal.clone(),
+        fence: fence.clone(),
+        meters: world.meters.peers.clone(),
+    }));
+    Ok(Starting {
+        facts,
+        config,
+        world,
+        own,
+        state,
+        peers,
+        readers,
+        log,
+        installer,
+        sender,
+        fence,
+        peer_side,
+    })
+}
+
+impl Starting {
+    /// Testing only: the log, to look at its entries while the member runs.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn log(&self) -> RaftLog {
+        self.log.clone()
+    }
+
+    /// Executes the plan until the member runs or is refused.
+    pub async fn start(mut self) -> Result<Arc<Node>, StartError> {
+        let went_on_alone = self.facts.is_forced();
+        if self.facts.flags.force_new_cluster && !went_on_alone {
+            tracing::warn!(
+                "--force-new-cluster is ignored: it acts once, and the previous start had it too; remove it, and to \
+                 use it again, start once without it"
+            );
+        }
+        let (electable_from, founds) = loop {
+            match plan(&self.facts) {
+                Plan::Learn(question) => self.learn(question).await?,
+                Plan::Mark(marker) => {
+                    self.mark(marker.clone()).await?;
+                    self.log_marker(&marker);
+                }
+                Plan::RetryOwnState => self.retry_own_state().await?,
+                Plan::Fetch { index_min, only } => self.fetch(index_min, only.as_deref()).await?,
+                Plan::DropLog => {
+                    log::drop_entries(&self.log, self.state.applied()).await?;
+                    self.facts.log_fits = Some(true);
+                }
+                Plan::RaiseVote(vote) => {
+                    log::durably(|done| self.log.save_vote(vote, done)).await?;
+                    self.facts.roll_call.as_mut().expect("it has named the vote").missed_vote =
+                        None;
+                }
+                Plan::Found => break (LogId::default(), true),
+                Plan::Join => break (LogId::default(), false),
+                Plan::Resume { electable_from } => break (electable_from, false),
+                Plan::CatchUp { electable_from } => {
+                    self.log_old_copy();
+                    break (electable_from, false);
+                }
+                Plan::GoAlone { peer_urls, removed } => {
+                    let own = self.own.member_id;
+                    alone::append(&self.log, &self.peer_side, own, peer_urls, &removed).await?;
+                    // The markers follow the entry, and precede serving. If the process is killed in between, no member
+                    // can have joined, so the flag does no harm if it acts again.
+                    self.mark(Marker::Removed(false)).await?;
+                    self.mark(Marker::Forced(true)).await?;
+                    break (LogId::default(), false);
+                }
+                Plan::Refuse(refusal) => return Err(refusal.into()),
+                early @ (Plan::Adopt(_) | Plan::Lock | Plan::Identify(_) | Plan::Open { .. }) => {
+                    unreachable!("{early:?} comes before the log is open")
+                }
+            }
+        };
+        let purged = self.log.state().purged.unwrap_or_default();
+        assert!(
+            self.state.applied().index >= purged.index,
+            "no entry is missing between state and log"
+        );
+        assert!(!self.facts.markers.divergence.is_diverged(), "a wrong state is never served");
+        let parts = Parts {
+            config: &self.config,
+            world: &self.world,
+            own: self.own,
+            log: self.log,
+            peers: self.peers,
+            readers: self.readers,
+            sender: self.sender,
+            fence: self.fence,
+            peer_side: &self.peer_side,
+            electable_from,
+            founds,
+            went_on_alone,
+        };
+        Ok(Node::start(parts, self.state, self.installer).await?)
+    }
+
+    async fn learn(&mut self, question: Question) -> Result<(), StartError> {
+        let own = self.own.member_id;
+        let applied = self.state.applied();
+        match question {
+            Question::Greetings => {
+                let mut others = self.config.founders.clone();
+                others.remove(&own);
+                let replies = roll_call::greet(&self.peers, &others).await;
+                self.facts.greetings = Some(replies.into_iter().map(|(_, reply)| reply).collect());
+            }
+            Question::Sources(lack) => {
+                self.log_lack(&lack);
+                let in_log = self.membership_in_log(Index(0)).await?.map(|(_since, known)| known);
+                let checkpoint = || Some(self.world.stores.live().meta().ok()??.membership.1);
+                let remembered = in_log.or_else(checkpoint).filter(|known| !known.nodes.is_empty());
+                self.facts.search = Some(Search {
+                    is_remembered: remembered.is_some(),
+                    members: remembered.map_or_else(|| self.config.founders.clone(), |it| it.nodes),
+                    ..Search::default()
+                });
+            }
+            Question::LogFits => {
+                let log = self.log.clone();
+                let fits = self.blocking(move || log::has_entry(&log, applied)).await?;
+                self.facts.log_fits = Some(fits.map_err(StartError::Log)?);
+            }
+            Question::Survivors => {
+                let later = self.membership_in_log(applied.index).await?;
+                let membership = later.map_or_else(|| self.state.membership().1.clone(), |it| it.1);
+                let survivors =
+                    alone::survivors(&self.peers, own, membership, &self.config.founders);
+                self.facts.survivors = Some(survivors.await);
+            }
+            Question::RollCall => {
+                let members = match self.membership_in_log(applied.index).await? {
+                    None => self.state.membership().1.nodes.clone(),
+                    Some((since, Membership { voters, nodes })) => {
+                        // A member that went on alone has stopped before it applied that entry.
+                        if voters == [BTreeSet::from([own])] {
+                            self.peer_side
+                                .refuse_former_members(since, nodes.keys().copied().collect());
+                        }
+                        nodes
+                    }
+                };
+                let process = self.peer_side.process();
+                let called =
+                    roll_call::call(&self.peers, &self.log, self.own, process, &members, applied);
+                self.facts.roll_call = Some(called.await);
+            }
+        }
+        Ok(())
+    }
+
+    async fn mark(&mut self, marker: Marker) -> Result<(), StartError> {
+        let files = self.world.markers.clone();
+        let write = move || files.write(&marker).and_then(|()| files.read());
+        self.facts.markers = self.blocking(write).await??;
+        Ok(())
+    }
+
+    async fn retry_own_state(&mut self) -> Result<(), StartError> {
+        self.facts.search.as_mut().expect("the plan asks for sources first").tried_own = true;
+        let stores = Arc::clone(&self.world.stores);
+        let state = self.blocking(move || stores.take_back()).await??;
+        state.map_or(Ok(()), |state| self.replace_state(state))
+    }
+
+    async fn fetch(
+        &mut self,
+        index_min: Index,
+        only: Option<&[MemberId]>,
+    ) -> Result<(), StartError> {
+        let fetcher = Fetcher {
+            cluster_id: self.own.cluster_id,
+            member_id: self.own.member_id,
+            dialer: &self.world.dialer,
+            peers: &self.peers,
+            readers: &self.readers,
+            installer: &self.installer,
+        };
+        let search = self.facts.search.as_mut().expect("the plan asks for sources first");
+        let state = tokio::select! {
+            state = fetcher.round(search, index_min, only) => state,
+            () = self.world.shutdown.begun() => return Err(StartError::Stopped),
+        };
+        state.map_or(Ok(()), |state| self.replace_state(state))
+    }
+
+    /// Takes the state of a store that has just become the live one.
+    fn replace_state(&mut self, state: State) -> Result<(), StartError> {
+        self.facts.state =
+            StateFacts { is_replacement: true, ..state_facts(&state, &self.world, self.own)? };
+        self.state = state;
+        Ok(())
+    }
+
+    /// The newest membership in the log after an index, committed or not, with the index of its entry.
+    async fn membership_in_log(
+        &self,
+        after: Index,
+    ) -> Result<Option<(Index, Membership)>, StartError> {
+        let log = self.log.clone();
+        self.blocking(move || raft::newest_membership(&log, after))
+            .await?
+            .map_err(StartError::Entry)
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StartError> {
+        self.readers.run(work).await.ok_or(StartError::ReadersStopped)
+    }
+
+    fn log_lack(&self, lack: &Lack) {
+        if let Lack::Diverged = lack {
+            let rebuilds = self.facts.markers.divergence.rebuilds;
+            tracing::warn!(rebuilds, "the state {lack}; fetching a peer's");
+        } else {
+            tracing::warn!(reason = %lack, "no usable checkpoint; fetching the state from a peer");
+        }
+    }
+
+    fn log_marker(&self, marker: &Marker) {
+        match marker {
+            Marker::Forced(true) => {
+                tracing::warn!("--force-new-cluster has no effect on a member without data");
+            }
+            Marker::Diverged(_) => {
+                tracing::info!(applied = %self.state.applied(), "the state is the majority's");
+            }
+            _ => {}
+        }
+    }
+
+    /// AWAITED is durable by now, so a reader of the log may rely on this line.
+    fn log_old_copy(&self) {
+        if let Some(roll_call) =
+            self.facts.roll_call.as_ref().filter(|it| it.acknowledged > it.last)
+        {
+            tracing::warn!(
+                last = %roll_call.last, acknowledged = %roll_call.acknowledged,
+                "this data directory is older than this member: it lacks entries that the member acknowledged, and takes \
+                 part in no election until it has them again"
+            );
+        }
+    }
+}
+
+/// The facts of the state in the live store.
+fn state_facts(state: &State, world: &World, own: Identity) -> Result<StateFacts, StartError> {
+    Ok(StateFacts {
+        applied: state.applied(),
+        is_own: world.stores.live().meta()?.is_some_and(|last| last.sequence > 1),
+        has_removal: state.view().members().removed.contains(&own.member_id),
+        is_replacement: false,
+    })
+}

@@ -1,0 +1,342 @@
+//! The marker files: the notes that one run of a member leaves for its next start. They are read together, as
+//! [`Markers`], and written one at a time, as a [`Marker`]. `kvd-member` decides what a combination means.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kvd_core::codec::{with_crc, without_crc};
+use kvd_core::ids::{Index, LogId, MemberId, Term};
+
+use super::error::io_error;
+use super::files::{read_text, remove_file, replace_text};
+use super::texts::Flaw;
+use super::{BESIDE, DataDirError, MEMBER};
+use crate::fs::{Disk, OpenMode};
+
+pub(super) const AWAITED: &str = "AWAITED";
+pub(super) const REMOVED: &str = "REMOVED";
+const ADOPTION: &str = "ADOPTION";
+const DIVERGED: &str = "DIVERGED";
+const FORCED: &str = "FORCED";
+const FOUNDING: &str = "FOUNDING";
+
+/// The directory that has etcd's files after a takeover.
+pub const ETCD_BACKUP: &str = "member.etcd";
+
+/// The data directory in which a takeover builds the new member.
+pub const ADOPTING: &str = "adopting";
+
+/// All markers of a data directory. The default is an empty directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Markers {
+    /// FORMAT exists, so the directory belongs to a member of kvd.
+    pub has_format: bool,
+    /// FOUNDING: the member has not served yet, so its cluster may not exist. With wrong flags it never does.
+    pub founding: bool,
+    /// FORCED: `--force-new-cluster` has acted, and every start since had the flag. The flag may stay in a manifest,
+    /// and must not remove the members that have joined since.
+    pub forced: bool,
+    /// REMOVED: the member was removed for good. The members that reported it may be absent at the next start.
+    pub removed: bool,
+    /// AWAITED: the entry that the member must have before it takes part in an election, or the zero entry. The members
+    /// that reported it as acknowledged or committed may be absent at the next start.
+    pub awaited: LogId,
+    /// DIVERGED: whether the live state differs from the majority's.
+    pub divergence: Divergence,
+    /// ADOPTION: the member began with etcd's data.
+    pub adoption: Option<Adoption>,
+    /// The files of an etcd that were not taken over yet.
+    pub etcd: Option<EtcdFiles>,
+    /// `restoring/`: a restore has not finished.
+    pub restoring: bool,
+}
+
+/// The new content of one marker file. `false`, and the default [`Divergence`], remove the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Marker {
+    /// See [`Markers::founding`].
+    Founding(bool),
+    /// See [`Markers::forced`].
+    Forced(bool),
+    /// See [`Markers::removed`].
+    Removed(bool),
+    /// See [`Markers::awaited`].
+    Awaited(LogId),
+    /// See [`Markers::divergence`].
+    Diverged(Divergence),
+    /// See [`Markers::adoption`].
+    Adoption(Adoption),
+}
+
+/// The record of this member's states that differed from the majority's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Divergence {
+    /// The members that agreed with each other but not with the live state: the state must be fetched from one of them.
+    /// Empty if the live state is good.
+    pub fetch_from: Vec<MemberId>,
+    /// Number of consecutive rebuilds, including this one.
+    pub rebuilds: u32,
+}
+
+impl Divergence {
+    /// Whether the live state must not be used.
+    #[must_use]
+    pub fn is_diverged(&self) -> bool {
+        !self.fetch_from.is_empty()
+    }
+}
+
+/// The stage of a takeover of etcd's data, with JSON that is not interpreted here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Adoption {
+    /// The member has voted for another member's log; the JSON is its report.
+    Voted(String),
+    /// The member belongs to the new cluster, but may have no log yet; the JSON describes the cluster.
+    Joining(String),
+    /// The directory is complete; the JSON describes the cluster.
+    Joined(String),
+}
+
+/// The files of an etcd in a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EtcdFiles {
+    /// An etcd has run with them.
+    Used,
+    /// They have a snapshot of the first term, as only `etcdutl snapshot restore` writes it. Their log tells whether
+    /// etcd has run since.
+    Restored,
+    /// A process ended between moving them away and putting kvd's files in their place.
+    HalfMoved,
+}
+
+/// Reads and writes the markers of one data directory. All calls block.
+#[derive(Clone)]
+pub struct MarkerFiles {
+    disk: Arc<dyn Disk>,
+    root: PathBuf,
+}
+
+impl MarkerFiles {
+    /// `disk` must begin at `root`, which need not exist.
+    pub fn new(disk: Arc<dyn Disk>, root: &Path) -> Self {
+        Self { disk, root: root.to_owned() }
+    }
+
+    /// Reads all markers, and changes nothing.
+    pub fn read(&self) -> Result<Markers, DataDirError> {
+        let names = self.list(MEMBER)?.unwrap_or_default();
+        let has = |name: &str| names.iter().any(|found| found == name);
+        Ok(Markers {
+            has_format: has("FORMAT"),
+            founding: has(FOUNDING),
+            forced: has(FORCED),
+            removed: has(REMOVED),
+            awaited: self.parse(&names, AWAITED, parse_awaited)?.unwrap_or_default(),
+            divergence: self.parse(&names, DIVERGED, parse_divergence)?.unwrap_or_default(),
+            adoption: self.parse(&names, ADOPTION, parse_adoption)?,
+            etcd: self.etcd_files()?,
+            restoring: self.disk.list(Path::new(BESIDE)).is_ok(),
+        })
+    }
+
+    /// Writes or removes one marker, atomically and durably.
+    pub fn write(&self, marker: &Marker) -> Result<(), DataDirError> {
+        match marker {
+            // This need not be durable: a start that finds the marker also checks the log.
+            Marker::Founding(false) => remove_file(&*self.disk, &self.root, &path(FOUNDING)),
+            Marker::Founding(true) => self.set(FOUNDING, true),
+            Marker::Forced(exists) => self.set(FORCED, *exists),
+            Marker::Removed(exists) => self.set(REMOVED, *exists),
+            Marker::Awaited(entry) => self.replace(AWAITED, awaited_text(*entry)),
+            Marker::Diverged(none) if *none == Divergence::default() => self.set(DIVERGED, false),
+            Marker::Diverged(divergence) => self.replace(DIVERGED, divergence_text(divergence)),
+            Marker::Adoption(adoption) => self.replace(ADOPTION, adoption_text(adoption)),
+        }
+    }
+
+    fn etcd_files(&self) -> Result<Option<EtcdFiles>, DataDirError> {
+        let snap = self.list("member/snap")?.unwrap_or_default();
+        if snap.iter().any(|name| name == "db") {
+            let is_first =
+                |name: &String| name.starts_with("0000000000000001-") && name.ends_with(".snap");
+            let is_restored = snap.iter().any(is_first);
+            return Ok(Some(if is_restored { EtcdFiles::Restored } else { EtcdFiles::Used }));
+        }
+        let is_half_moved = self.list(MEMBER)?.is_none()
+            && self.list(ETCD_BACKUP)?.is_some()
+            && self.list(&format!("{ADOPTING}/{MEMBER}"))?.is_some();
+        Ok(is_half_moved.then_some(EtcdFiles::HalfMoved))
+    }
+
+    /// The names in a directory; `None` if there is no such directory.
+    fn list(&self, directory: &str) -> Result<Option<Vec<String>>, DataDirError> {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        match self.disk.list(Path::new(directory)) {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
+            other => other.map(Some).map_err(|error| io_error(&self.root, error)),
+        }
+    }
+
+    /// The content of a marker, if it is among `names`.
+    fn parse<T>(
+        &self,
+        names: &[String],
+        name: &str,
+        parse: fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, DataDirError> {
+        if !names.iter().any(|found| found == name) {
+            return Ok(None);
+        }
+        let damaged = || Flaw::Damaged(format!("{name} is unreadable")).found_in(&self.root);
+        let text = read_text(&*self.disk, &self.root, &path(name))?;
+        text.map(|text| without_crc(&text).and_then(parse).ok_or_else(damaged)).transpose()
+    }
+
+    fn replace(&self, name: &str, text: String) -> Result<(), DataDirError> {
+        replace_text(&*self.disk, &self.root, &path(name), &with_crc(text))
+    }
+
+    /// Creates an empty marker, or removes a marker.
+    fn set(&self, name: &str, exists: bool) -> Result<(), DataDirError> {
+        if !exists {
+            remove_file(&*self.disk, &self.root, &path(name))?;
+        } else if let Err(error) = self.disk.open(&path(name), OpenMode::Create)
+            && error.kind() != io::ErrorKind::AlreadyExists
+        {
+            return Err(io_error(&self.root, error));
+        }
+        self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| io_error(&self.root, error))
+    }
+}
+
+pub(super) fn path(name: &str) -> PathBuf {
+    Path::new(MEMBER).join(name)
+}
+
+fn awaited_text(entry: LogId) -> String {
+    format!("term {}\nleader {}\nindex {}\n", entry.term, entry.node, entry.index)
+}
+
+fn parse_awaited(text: &str) -> Option<LogId> {
+    let mut lines = text.lines();
+    let mut field = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(' ');
+    Some(LogId {
+        term: Term(field("term")?.parse().ok()?),
+        node: MemberId(u64::from_str_radix(field("leader")?, 16).ok()?),
+        index: Index(field("index")?.parse().ok()?),
+    })
+}
+
+fn divergence_text(divergence: &Divergence) -> String {
+    let from: String = divergence.fetch_from.iter().map(|id| format!("from {id}\n")).collect();
+    format!("rebuilds {}\n{from}", divergence.rebuilds)
+}
+
+fn parse_divergence(text: &str) -> Option<Divergence> {
+    let mut lines = text.lines();
+    let rebuilds = lines.next()?.strip_prefix("rebuilds ")?.parse().ok()?;
+    let member = |line: &str| {
+        let id = line.strip_prefix("from ")?;
+        u64::from_str_radix(id, 16).ok().map(MemberId)
+    };
+    let fetch_from = lines.map(member).collect::<Option<_>>()?;
+    Some(Divergence { fetch_from, rebuilds })
+}
+
+/// One line of JSON: an object whose only key is the stage.
+fn adoption_text(adoption: &Adoption) -> String {
+    let (stage, json) = match adoption {
+        Adoption::Voted(json) => ("Voted", json),
+        Adoption::Joining(json) => ("Joining", json),
+        Adoption::Joined(json) => ("Joined", json),
+    };
+    format!("{{\"{stage}\":{json}}}\n")
+}
+
+fn parse_adoption(text: &str) -> Option<Adoption> {
+    let (stage, json) = text.strip_prefix("{\"")?.strip_suffix("}\n")?.split_once("\":")?;
+    match stage {
+        "Voted" => Some(Adoption::Voted(json.to_owned())),
+        "Joining" => Some(Adoption::Joining(json.to_owned())),
+        "Joined" => Some(Adoption::Joined(json.to_owned())),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::DataDir;
+    use super::super::tests::IDENTITY;
+    use super::*;
+    use crate::fs::SimDisk;
+
+    const ENTRY: LogId = LogId { term: Term(7), node: MemberId(0x1a), index: Index(90) };
+
+    fn files(disk: &SimDisk) -> MarkerFiles {
+        MarkerFiles::new(Arc::new(disk.clone()), Path::new("data"))
+    }
+
+    fn new_member() -> SimDisk {
+        let disk = SimDisk::new();
+        DataDir::open_or_create(Arc::new(disk.clone()), Path::new("data"), Some(IDENTITY)).unwrap();
+        disk
+    }
+
+    #[test]
+    fn the_texts_are_a_promise() {
+        assert_eq!(with_crc(awaited_text(ENTRY)), "term 7\nleader 1a\nindex 90\ncrc efe08801\n");
+        let noted = Divergence { fetch_from: vec![MemberId(0x1a), MemberId(2)], rebuilds: 3 };
+        assert_eq!(
+            with_crc(divergence_text(&noted)),
+            "rebuilds 3\nfrom 1a\nfrom 2\ncrc 1da141f4\n"
+        );
+        let voted = Adoption::Voted(r#"{"a":1}"#.to_owned());
+        assert_eq!(adoption_text(&voted), "{\"Voted\":{\"a\":1}}\n");
+    }
+
+    #[test]
+    fn a_damaged_marker_is_refused() {
+        let unparsable = with_crc("rebuilds x\n".to_owned());
+        for name in [AWAITED, DIVERGED, ADOPTION] {
+            for text in ["", "term 7\n", "rebuilds 3\n", &unparsable] {
+                let disk = new_member();
+                replace_text(&disk, Path::new("data"), &path(name), text).unwrap();
+                let error = files(&disk).read().unwrap_err().to_string();
+                assert!(error.contains(&format!("{name} is unreadable")), "{text:?}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_marker_survives_a_power_cut() {
+        let disk = new_member();
+        let new = Markers { has_format: true, founding: true, ..Markers::default() };
+        let check = |marker: Marker, expected: Markers| {
+            files(&disk).write(&marker).unwrap();
+            for seed in 0..8 {
+                assert_eq!(files(&disk.crash(seed)).read().unwrap(), expected, "{marker:?}");
+            }
+            files(&disk).write(&marker).expect("it may be written twice");
+        };
+        for exists in [true, false] {
+            check(Marker::Forced(exists), Markers { forced: exists, ..new.clone() });
+        }
+        for exists in [true, false] {
+            check(Marker::Removed(exists), Markers { removed: exists, ..new.clone() });
+        }
+        for (fetch_from, rebuilds) in
+            [(vec![MemberId(7), MemberId(2)], 1), (vec![], 1), (vec![], 0)]
+        {
+            let divergence = Divergence { fetch_from, rebuilds };
+            check(Marker::Diverged(divergence.clone()), Markers { divergence, ..new.clone() });
+        }
+        let awaits = Markers { awaited: ENTRY, ..new };
+        check(Marker::Awaited(ENTRY), awaits.clone());
+        for stage in [Adoption::Voted, Adoption::Joining, Adoption::Joined] {
+            let adoption = stage(r#"{"a":{"b":1}}"#.to_owned());
+            let expected = Markers { adoption: Some(adoption.clone()), ..awaits.clone() };
+            check(Marker::Adoption(adoption), expected);
+        }
+    }
+}
