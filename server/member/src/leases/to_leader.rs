@@ -11,10 +11,7 @@ use tokio::time::timeout;
 
 use super::Leases;
 use crate::limits::LEASE_RENEWALS_PER_ENTRY_MAX;
-use crate::peer::pool::within;
-use crate::peer::questions::Questions;
-use crate::peer::upgrade::RENEWALS;
-use crate::raft::Leadership;
+use crate::peer::link::LeaderLink;
 use crate::shutdown::Shutdown;
 
 /// A renewal that waits for the leader's answer. If it is dropped, there is none.
@@ -32,25 +29,18 @@ impl Leases {
     }
 
     async fn ask_together(
-        self: &Arc<Self>,
-        questions: &mut Questions,
+        &self,
+        leader: &mut LeaderLink<peer::LeaseRenewalsRequest>,
         together: &mut Vec<Asked>,
     ) -> Option<()> {
         // Callers that gave up no longer need an answer.
         together.retain(|asked| !asked.answer.is_closed());
         let leadership = self.parts.raft.leader().filter(|leadership| !self.is_own(*leadership))?;
         let ids = together.iter().map(|asked| asked.id.0).collect();
-        let question = peer::LeaseRenewalsRequest { ids };
-        let answer = questions.ask::<peer::LeaseRenewalsReply>(leadership.leader, &question);
+        let answer = leader.ask(leadership.leader, peer::LeaseRenewalsRequest { ids });
         let answer = tokio::select! {
             answer = timeout(self.parts.timeout, answer) => answer.ok()?.ok()?,
             () = self.lost(leadership) => return None,
-        };
-        let Some(answer) = answer else {
-            for asked in together.drain(..) {
-                tokio::spawn(Arc::clone(self).call(leadership, asked));
-            }
-            return None;
         };
         for (asked, reply) in together.drain(..).zip(answer.renewed) {
             if let Some(Renewal::TtlSeconds(seconds)) = reply.result {
@@ -58,20 +48,6 @@ impl Leases {
             }
         }
         Some(())
-    }
-
-    /// Asks a leader that takes one renewal at a time.
-    async fn call(self: Arc<Self>, leadership: Leadership, asked: Asked) {
-        let request = peer::LeaseRenewRequest { id: asked.id.0 };
-        let request = self.parts.peers.request(leadership.leader, request);
-        let mut client = self.parts.peers.client_of(leadership.leader);
-        let reply = tokio::select! {
-            reply = within(self.parts.timeout, client.lease_renew(request)) => reply,
-            () = self.lost(leadership) => return,
-        };
-        if let Ok(peer::LeaseRenewReply { result: Some(Renewal::TtlSeconds(seconds)) }) = reply {
-            let _gave_up = asked.answer.send(seconds);
-        }
     }
 }
 
@@ -81,12 +57,12 @@ pub(super) async fn run(
     mut waiting: mpsc::Receiver<Asked>,
     shutdown: Shutdown,
 ) {
-    let mut questions = Questions::new(leases.parts.peers.clone(), RENEWALS);
+    let mut leader = LeaderLink::new(leases.parts.peers.clone());
     let mut together = Vec::new();
     loop {
         tokio::select! {
             _ = waiting.recv_many(&mut together, LEASE_RENEWALS_PER_ENTRY_MAX) => {
-                let _answered = leases.ask_together(&mut questions, &mut together).await;
+                let _answered = leases.ask_together(&mut leader, &mut together).await;
                 // Callers without an answer ask again.
                 together.clear();
             }

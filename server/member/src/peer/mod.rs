@@ -6,7 +6,7 @@ pub(crate) mod dialer;
 pub mod frames;
 pub(crate) mod identity;
 pub(crate) mod line;
+pub(crate) mod link;
 pub(crate) mod pool;
-pub(crate) mod questions;
 pub mod upgrade;
 pub(crate) mod wire;

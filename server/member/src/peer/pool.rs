@@ -94,13 +94,17 @@ pub(super) struct Reached {
 pub(crate) enum CallError {
     /// Nothing was sent: no connection.
     #[error("no connection: {0}")]
-    NotSent(String),
-    /// The peer refused the call.
+    NotSent(io::Error),
+    /// The peer refused the call, with this reason.
     #[error("refused: {0}")]
     Refused(String),
-    /// The call may have arrived.
+    /// The call broke off, or failed at the peer.
     #[error("no answer: {0}")]
-    NoAnswer(String),
+    Failed(Status),
+    #[error("no answer: it closed the connection")]
+    Closed,
+    #[error("no answer: nothing within {0:?}")]
+    Timeout(Duration),
 }
 
 impl Peers {
@@ -179,7 +183,7 @@ impl Peers {
         limit: Duration,
     ) -> Result<HelloReply, CallError> {
         if !accepts(&self.inner.dialer, &self.address(member, urls)).await {
-            return Err(CallError::NotSent("it accepts no connection".to_owned()));
+            return Err(CallError::NotSent(io::Error::other("it accepts no connection")));
         }
         let reply = self.hello(member, urls, self.greeting(), limit).await?;
         if reply.removed {
@@ -306,12 +310,19 @@ fn connect_lazily(dialer: &Dialer, urls: &[String]) -> Channel {
 }
 
 impl CallError {
+    /// Whether the peer has certainly not acted on the request, so that it may be sent again.
+    pub(crate) fn had_no_effect(&self) -> bool {
+        matches!(self, Self::NotSent(_) | Self::Refused(_))
+    }
+}
+
+impl From<Status> for CallError {
     /// Sorts a failed call by whether the peer may have seen it.
-    pub(crate) fn from_status(status: &Status) -> Self {
+    fn from(status: Status) -> Self {
         let mut source = status.source();
         while let Some(error) = source {
             if error.is::<tonic::ConnectError>() {
-                return Self::NotSent(format!("{status}: {error}"));
+                return Self::NotSent(io::Error::other(format!("{status}: {error}")));
             }
             source = error.source();
         }
@@ -319,7 +330,7 @@ impl CallError {
             tonic::Code::FailedPrecondition | tonic::Code::InvalidArgument => {
                 Self::Refused(status.message().to_owned())
             }
-            _ => Self::NoAnswer(status.to_string()),
+            _ => Self::Failed(status),
         }
     }
 }
@@ -329,11 +340,8 @@ pub(crate) async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, CallError> {
-    match tokio::time::timeout(limit, call).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(CallError::from_status(&status)),
-        Err(_elapsed) => Err(CallError::NoAnswer(format!("nothing within {limit:?}"))),
-    }
+    let response = tokio::time::timeout(limit, call).await;
+    Ok(response.map_err(|_elapsed| CallError::Timeout(limit))??.into_inner())
 }
 
 /// Waits until a deadline; without one, for ever.

@@ -2,8 +2,11 @@
 //!
 //! A member of a release that knows no frames answers with an error, and gets calls instead.
 
+use std::error::Error;
+use std::io;
+
 use http::header::{CONNECTION, HOST, UPGRADE};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvd_core::ids::MemberId;
@@ -32,32 +35,30 @@ pub const PROTOCOL: HeaderValue = HeaderValue::from_static("kvd-frames");
 
 impl Peers {
     /// A new connection for frames at this path; `None` if the member does not know them.
-    pub(crate) async fn frames(
+    pub(super) async fn frames(
         &self,
         to: MemberId,
         urls: &[String],
         path: &'static str,
     ) -> Result<Option<Frames>, CallError> {
-        let not_sent = |error: &dyn std::fmt::Display| CallError::NotSent(error.to_string());
-        let io = self.connect(to, urls).await.map_err(|error| not_sent(&error))?;
+        let io = self.connect(to, urls).await.map_err(CallError::NotSent)?;
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(io)).await.map_err(|error| not_sent(&error))?;
+            http1::handshake(TokioIo::new(io)).await.map_err(not_sent)?;
         tokio::spawn(connection.with_upgrades());
         let mut request = Request::new(Body::empty());
-        (*request.method_mut(), *request.uri_mut()) =
-            (Method::GET, path.parse().map_err(|error| not_sent(&error))?);
+        *request.uri_mut() = Uri::from_static(path);
         let headers = request.headers_mut();
         *headers = self.request(to, ()).into_parts().0.into_headers();
         headers.insert(HOST, HeaderValue::from_static("member"));
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, PROTOCOL);
-        let answer = sender.send_request(request).await.map_err(|error| not_sent(&error))?;
+        let answer = sender.send_request(request).await.map_err(not_sent)?;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             return self.refused(answer.headers());
         }
-        let upgraded = hyper::upgrade::on(answer).await.map_err(|error| not_sent(&error))?;
+        let upgraded = hyper::upgrade::on(answer).await.map_err(not_sent)?;
         let parts = upgraded.downcast::<TokioIo<BoxIo>>();
-        let parts = parts.map_err(|_other| CallError::NotSent("another connection".to_owned()))?;
+        let parts = parts.map_err(|_other| not_sent("another connection"))?;
         Ok(Some(Frames::new(parts.io.into_inner(), parts.read_buf)))
     }
 
@@ -65,10 +66,12 @@ impl Peers {
     fn refused(&self, headers: &HeaderMap) -> Result<Option<Frames>, CallError> {
         line::hear(headers, self.removal());
         match Status::from_header_map(headers) {
-            Some(status) if status.code() != Code::Unimplemented => {
-                Err(CallError::from_status(&status))
-            }
+            Some(status) if status.code() != Code::Unimplemented => Err(status.into()),
             _ => Ok(None),
         }
     }
+}
+
+fn not_sent(cause: impl Into<Box<dyn Error + Send + Sync>>) -> CallError {
+    CallError::NotSent(io::Error::other(cause))
 }

@@ -4,7 +4,7 @@
 //! member has one of three results for the proposals in it: each has its own outcome, no log has any of them, or their
 //! outcome is unknown. Only in the second case are they tried again, or they could be applied twice.
 
-mod frame_line;
+mod line;
 
 use std::time::Duration;
 
@@ -14,13 +14,12 @@ use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Outcome;
-use kvd_proto::peer::{self, ChangeMembersRequest, ProposeRequest};
+use kvd_proto::peer::{self, ChangeMembersRequest};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use tonic::{Response, Status};
 
-use self::frame_line::FrameLine;
+use self::line::Line;
 use super::attempt::Attempt;
 use crate::apply::Published;
 use crate::error::Unavailable;
@@ -81,15 +80,19 @@ impl Forwarder {
         let to_leader = &self.to_leader;
         let request = to_leader.peers.request(leadership.leader, change);
         let mut leader = to_leader.peers.client_of(leadership.leader);
-        let answer = to_leader.answer(leadership, leader.change_members(request)).await;
-        answer.map_or_else(Into::into, from_outcome)
+        let answer = tokio::select! {
+            biased;
+            answer = within(to_leader.timeout, leader.change_members(request)) => answer,
+            () = to_leader.raft.superseded(leadership, to_leader.last_word) => return Attempt::Unknown,
+        };
+        answer.map_or_else(|error| Failed::from(error).into(), from_outcome)
     }
 }
 
 /// Sends waiting proposals at once. Those that arrive meanwhile go next, and do not wait for the answer to the ones
-/// before. They go on a connection for frames once there is one to the leader, and as a call until then.
+/// before.
 async fn gather(to_leader: ToLeader, mut handed: mpsc::Receiver<Handed>) {
-    let mut line = FrameLine::new(to_leader.clone());
+    let mut line = Line::new(to_leader.clone());
     loop {
         let first = tokio::select! {
             biased;
@@ -108,18 +111,30 @@ async fn gather(to_leader: ToLeader, mut handed: mpsc::Receiver<Handed>) {
             bytes += next.proposal.len();
             together.push(next);
         }
-        if let Err(together) = line.take(together) {
-            let to_leader = to_leader.clone();
-            tokio::spawn(async move { to_leader.propose(together).await });
+        match to_leader.raft.leader() {
+            Some(leadership) if leadership.leader == to_leader.raft.own_id() => {
+                tokio::spawn(to_leader.clone().append_here(together));
+            }
+            Some(leadership) => line.send(leadership, together).await,
+            None => to_leader.settle_later(together, Err(Failed::NotAppended)),
         }
     }
 }
 
+fn proposals(together: &[Handed]) -> Vec<Bytes> {
+    together.iter().map(|handed| handed.proposal.clone()).collect()
+}
+
 impl ToLeader {
-    async fn propose(&self, together: Vec<Handed>) {
-        let proposals = together.iter().map(|handed| handed.proposal.clone()).collect();
-        let attempts = self.append(proposals).await;
-        self.settle(together, attempts).await;
+    async fn append_here(self, together: Vec<Handed>) {
+        let written = self.raft.write(proposals(&together)).await;
+        self.settle(together, Ok(written.into_iter().map(Attempt::from).collect())).await;
+    }
+
+    /// Settles on another task, so that the next proposals do not wait.
+    fn settle_later(&self, together: Vec<Handed>, attempts: Result<Vec<Attempt>, Failed>) {
+        let to_leader = self.clone();
+        tokio::spawn(async move { to_leader.settle(together, attempts).await });
     }
 
     /// Answers the callers, once what was applied is visible here.
@@ -151,32 +166,6 @@ impl ToLeader {
             let _gave_up = handed.answer.send(attempt);
         }
     }
-
-    async fn append(&self, proposals: Vec<Bytes>) -> Result<Vec<Attempt>, Failed> {
-        let leadership = self.raft.leader().ok_or(Failed::NotAppended)?;
-        if leadership.leader == self.raft.own_id() {
-            let written = self.raft.write(proposals).await.into_iter();
-            return Ok(written.map(Attempt::from).collect());
-        }
-        let request = self.peers.request(leadership.leader, ProposeRequest { proposals });
-        let mut leader = self.peers.client_of(leadership.leader);
-        let reply = self.answer(leadership, leader.propose(request)).await?;
-        Ok(reply.outcomes.into_iter().map(from_outcome).collect())
-    }
-
-    /// Waits for the leader's answer, as long as that member may still lead.
-    async fn answer<T>(
-        &self,
-        leadership: Leadership,
-        call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, Failed> {
-        let answer = tokio::select! {
-            biased;
-            answer = within(self.timeout, call) => answer,
-            () = self.raft.superseded(leadership, self.last_word) => return Err(Failed::Unknown),
-        };
-        answer.map_err(Failed::from)
-    }
 }
 
 /// The entry of an attempt that was applied.
@@ -198,11 +187,7 @@ enum Failed {
 
 impl From<CallError> for Failed {
     fn from(error: CallError) -> Self {
-        match error {
-            CallError::NotSent(_) | CallError::Refused(_) => Self::NotAppended,
-            CallError::NoAnswer(_) if active(Mutant::ForwardRetried) => Self::NotAppended,
-            CallError::NoAnswer(_) => Self::Unknown,
-        }
+        if error.had_no_effect() || active(Mutant::ForwardRetried) { Self::NotAppended } else { Self::Unknown }
     }
 }
 

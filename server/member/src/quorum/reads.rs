@@ -7,19 +7,17 @@
 
 use std::time::Duration;
 
-use kvd_core::ids::{Index, MemberId};
+use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
-use kvd_proto::peer::{ReadIndexReply, ReadIndexRequest};
+use kvd_proto::peer::ReadIndexRequest;
 use kvd_telemetry::metrics::ReadMeters;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tonic::Response;
 
 use crate::error::Unavailable;
 use crate::peer::pool::Peers;
-use crate::peer::questions::Questions;
-use crate::peer::upgrade::READS;
+use crate::peer::link::LeaderLink;
 use crate::raft::{Leadership, Raft};
 
 /// Readers that may wait for a round to start; more wait to be let in.
@@ -45,8 +43,7 @@ impl ReadRounds {
     /// threads of their own.
     pub(crate) fn start(raft: Raft, peers: Peers, meters: ReadMeters, clients: &Handle) -> Self {
         let (join, waiting) = mpsc::channel(WAITING_MAX);
-        let questions = Questions::new(peers.clone(), READS);
-        let driver = Driver { raft: raft.clone(), peers: peers.clone(), questions };
+        let driver = Driver { raft: raft.clone(), leader: LeaderLink::new(peers.clone()) };
         clients.spawn(driver.run(waiting));
         Self { join, raft, peers, meters }
     }
@@ -104,8 +101,7 @@ fn changed(before: Option<Leadership>, now: Option<Leadership>) -> bool {
 
 struct Driver {
     raft: Raft,
-    peers: Peers,
-    questions: Questions,
+    leader: LeaderLink<ReadIndexRequest>,
 }
 
 impl Driver {
@@ -129,23 +125,14 @@ impl Driver {
         if leadership.leader == self.raft.own_id() {
             return self.raft.read_index().await;
         }
-        let (raft, limit) = (self.raft.clone(), self.raft.round_timeout());
+        let request = ReadIndexRequest { follows: self.raft.followed() };
+        let reply = self.leader.ask(leadership.leader, request);
         // A lost leader does not answer. Once another member leads, an answer of the old leader is worthless.
         let reply = tokio::select! {
             biased;
-            reply = tokio::time::timeout(limit, self.ask(leadership.leader)) => reply.ok()??,
-            () = raft.superseded(leadership, Duration::ZERO) => return None,
+            reply = tokio::time::timeout(self.raft.round_timeout(), reply) => reply.ok()?.ok()?,
+            () = self.raft.superseded(leadership, Duration::ZERO) => return None,
         };
         (reply.index > 0).then_some(Index(reply.index))
-    }
-
-    async fn ask(&mut self, leader: MemberId) -> Option<ReadIndexReply> {
-        let request = ReadIndexRequest { follows: self.raft.followed() };
-        if let Some(reply) = self.questions.ask(leader, &request).await.ok()? {
-            return Some(reply);
-        }
-        let request = self.peers.request(leader, request);
-        let answer = self.peers.client_of(leader).read_index(request).await;
-        answer.ok().map(Response::into_inner)
     }
 }

@@ -1,10 +1,9 @@
 //! openraft's network over the peer connections. Every call has a deadline: a peer that does not answer in time counts
 //! as unreachable, and openraft backs off.
 
-mod append_stream;
 mod pipeline;
 
-use std::future::Future;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use kvd_core::ids::{LogId, MemberId};
+use kvd_proto::peer::AppendRequest;
 use kvd_storage::log::RaftLog;
 use kvd_telemetry::metrics::SentMeters;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -21,7 +21,6 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use self::append_stream::AppendStream;
 use self::pipeline::Answers;
 use super::payload::Malformed;
 use super::server::may_be_elected;
@@ -29,6 +28,7 @@ use super::snapshot::{self, SnapshotData};
 use super::types::{PeerNode, RaftVote, TypeConfig};
 use super::{SnapshotError, wire};
 use crate::limits::LOG_BYTES_MAX;
+use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane, Peers, within};
 
 /// Makes a client for each member.
@@ -101,7 +101,7 @@ impl NetworkFactory {
             purging: self.purging.clone(),
             electable_from: self.electable_from,
             meters: self.peers.meters().to(MemberId(target)),
-            stream: None,
+            link: None,
         }
     }
 }
@@ -117,8 +117,8 @@ pub(crate) struct Network {
     purging: Purging,
     electable_from: LogId,
     meters: SentMeters,
-    /// The open append stream, while no request on it waits for an answer.
-    stream: Option<AppendStream>,
+    /// The open link, while no request on it waits for an answer.
+    link: Option<Link<AppendRequest>>,
 }
 
 impl Network {
@@ -129,8 +129,7 @@ impl Network {
         limit: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if !may_be_elected(request.last_log_id.as_ref(), self.electable_from) {
-            let reason = "this member lacks entries that it once acknowledged";
-            return Err(unreachable(CallError::NotSent(reason.to_owned())));
+            return Err(unreachable("this member lacks entries that it once acknowledged"));
         }
         let message = self.peers.request(self.target, wire::to_vote(&request, pre_vote));
         let mut client = self.peers.client(self.target, &self.urls, Lane::Heartbeats);
@@ -150,7 +149,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = stream::once(std::future::ready(request));
         let answer = self.pipeline(request, &option).next().await;
-        let none = || Err(unreachable(CallError::NoAnswer("no answer".to_owned())));
+        let none = || Err(unreachable(CallError::Closed));
         answer.unwrap_or_else(none).map(Into::into)
     }
 
@@ -221,7 +220,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 }
 
-fn unreachable(error: CallError) -> RPCError<TypeConfig> {
+fn unreachable(error: impl Display) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(error.to_string()))
 }
 

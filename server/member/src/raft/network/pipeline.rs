@@ -1,4 +1,4 @@
-//! Sends entries to one follower: several requests at once on one stream, answered in order.
+//! Sends entries to one follower: several requests at once on one link, answered in order.
 //!
 //! The leader sends the next entries before the previous ones are durable on the follower, and before the follower has
 //! confirmed the commit index. Between distant members, either wait would double the latency of a write.
@@ -9,16 +9,16 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use kvd_core::mutants::{Mutant, active};
-use kvd_proto::peer::AppendReply;
+use kvd_proto::peer::{AppendReply, AppendRequest};
 use openraft::errors::RPCError;
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::append_stream::AppendStream;
 use super::{Network, malformed, unreachable};
 use crate::limits::{APPENDS_UNDER_WAY_MAX, SLOW_LINE_BYTES_PER_MS};
+use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane, until};
 use crate::raft::payload::Malformed;
 use crate::raft::types::{RaftLogId, TypeConfig};
@@ -40,9 +40,14 @@ impl Network {
             Lane::Heartbeats => option.soft_ttl(),
             _ => self.append_timeout,
         };
-        let (stream, under_way) = (self.stream.take(), UnderWay::new());
-        let state = PipelineState::Open;
-        let pipeline = Pipeline { network: self, requests, limit, stream, under_way, state };
+        let pipeline = Pipeline {
+            link: self.link.take(),
+            network: self,
+            requests,
+            limit,
+            under_way: UnderWay::new(),
+            state: PipelineState::Open,
+        };
         Box::pin(stream::unfold(pipeline, |mut pipeline| async move {
             let Some(answer) = pipeline.next().await else {
                 pipeline.end();
@@ -52,11 +57,9 @@ impl Network {
         }))
     }
 
-    async fn open_stream(&self, limit: Duration) -> Result<AppendStream, CallError> {
-        let opened = tokio::time::timeout(limit, AppendStream::open(self)).await;
-        opened.unwrap_or_else(|_elapsed| {
-            Err(CallError::NoAnswer(format!("nothing within {limit:?}")))
-        })
+    async fn open_link(&self, limit: Duration) -> Result<Link<AppendRequest>, CallError> {
+        let opening = Link::open(&self.peers, self.target, &self.urls, self.lane);
+        tokio::time::timeout(limit, opening).await.map_err(|_elapsed| CallError::Timeout(limit))?
     }
 }
 
@@ -66,7 +69,7 @@ enum PipelineState {
     Open,
     /// No more requests come; answers may be missing.
     Ending,
-    /// The stream and the requests on it are of no use any more.
+    /// The link and the requests on it are of no use any more.
     Broken,
 }
 
@@ -76,7 +79,7 @@ struct Pipeline<'a, S> {
     /// How long the answer to a small request may take.
     limit: Duration,
     /// Opened for the first request.
-    stream: Option<AppendStream>,
+    link: Option<Link<AppendRequest>>,
     under_way: UnderWay,
     state: PipelineState,
 }
@@ -134,8 +137,8 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
             let takes_more = self.state == PipelineState::Open && self.under_way.has_room();
             let answer = tokio::select! {
                 biased;
-                reply = reply(&mut self.stream), if deadline.is_some() => {
-                    reply.map(|reply| self.answered(reply))
+                reply = reply(&mut self.link), if deadline.is_some() => {
+                    reply.map(|reply| self.answered(reply)).map_err(unreachable)
                 }
                 request = self.requests.next(), if takes_more => match request {
                     Some(request) => self.send_together(request).await.map(|()| None),
@@ -150,7 +153,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
             let answer = answer.unwrap_or_else(|error| {
                 self.network.meters.failures.inc();
                 self.state = PipelineState::Broken;
-                Some(Err(unreachable(error)))
+                Some(Err(error))
             });
             if answer.is_some() {
                 return answer;
@@ -164,7 +167,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
     async fn send_together(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), RPCError<TypeConfig>> {
         let only_commits = request.entries.is_empty() && self.network.lane == Lane::Entries;
         self.send(request).await?;
         if only_commits && self.under_way.has_room() {
@@ -178,18 +181,17 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         Ok(())
     }
 
-    async fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), CallError> {
+    async fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), RPCError<TypeConfig>> {
         let previous = request.prev_log_id;
         // openraft does not purge entries while it sends them to a follower. After this failure it purges them, and
         // sends the state.
         let has = previous.map_or(0, |previous| previous.index + 1);
         if self.network.lane == Lane::Entries && self.network.purging.is_held_up(has) {
-            let reason = "it is too far behind, so it is sent the state";
-            return Err(CallError::NoAnswer(reason.to_owned()));
+            return Err(unreachable("it is too far behind, so it is sent the state"));
         }
-        let stream = match self.stream.take() {
-            Some(stream) => stream,
-            None => Box::pin(self.network.open_stream(self.limit)).await?,
+        let link = match self.link.take() {
+            Some(link) => link,
+            None => Box::pin(self.network.open_link(self.limit)).await.map_err(unreachable)?,
         };
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let request = wire::to_append(request);
@@ -200,7 +202,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         let slow = Duration::from_millis(bytes / SLOW_LINE_BYTES_PER_MS);
         let limit = self.limit + slow;
         self.under_way.requests.push_back(Sent { previous, last, at: Instant::now(), limit });
-        self.stream.insert(stream).send(request)
+        self.link.insert(link).send(request).map_err(unreachable)
     }
 
     /// The outcome of the oldest request; `None` if the next answer says the same and more.
@@ -226,27 +228,27 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         Some(answer)
     }
 
-    fn overdue(&mut self) -> Result<Option<Answer>, CallError> {
+    fn overdue(&mut self) -> Result<Option<Answer>, RPCError<TypeConfig>> {
         match self.under_way.answered() {
             Some(sent) if active(Mutant::SilenceIsConsent) => Ok(Some(Ok(Ok(sent.last)))),
             sent => {
                 let limit = sent.map_or(Duration::ZERO, |sent| sent.limit);
-                Err(CallError::NoAnswer(format!("nothing within {limit:?}")))
+                Err(unreachable(CallError::Timeout(limit)))
             }
         }
     }
 
-    /// Keeps the stream for later requests if no request on it waits for an answer.
+    /// Keeps the link for later requests if no request on it waits for an answer.
     fn end(self) {
         if self.state != PipelineState::Broken {
-            self.network.stream = self.stream;
+            self.network.link = self.link;
         }
     }
 }
 
-async fn reply(stream: &mut Option<AppendStream>) -> Result<AppendReply, CallError> {
-    match stream {
-        Some(stream) => stream.reply().await,
+async fn reply(link: &mut Option<Link<AppendRequest>>) -> Result<AppendReply, CallError> {
+    match link {
+        Some(link) => link.reply().await,
         None => std::future::pending().await,
     }
 }
