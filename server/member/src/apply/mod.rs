@@ -227,6 +227,12 @@ impl Worker<Work> for ApplyWorker {
                 let _asker_gone = done.send(self.checkpoint());
             }
             Work::Durable(generation, meta) if generation == self.generation => {
+                // The state drops its copies of the rows, so this must be the checkpoint that was cut last.
+                assert!(self.checkpoint_in_flight, "checkpoint {} is durable twice", meta.sequence);
+                assert_eq!(
+                    meta.applied.index, self.checkpointed_at,
+                    "another checkpoint is in flight"
+                );
                 self.state.checkpointed(&meta);
                 self.checkpoint_in_flight = false;
                 if self.held.is_some() {
@@ -357,9 +363,12 @@ impl ApplyWorker {
         entries: &mut Committed,
         may: fn(&State, &Entry) -> bool,
     ) -> Result<(), Fatal> {
-        let (mut answers, mut leases) = (Vec::new(), Vec::new());
+        assert!(self.held.is_none(), "entries overtake a batch that waits for a checkpoint");
+        let mut answers = Vec::new();
+        let mut leases = Vec::new();
         while !entries.is_empty() {
-            let (slice_begun, left) = (std::time::Instant::now(), entries.len());
+            let slice_begun = std::time::Instant::now();
+            let left = entries.len();
             let mut revisions = Some(Vec::new());
             while left - entries.len() < APPLY_SLICE_ENTRIES
                 && entries.front().is_some_and(|(entry, _)| may(&self.state, entry))
@@ -389,6 +398,10 @@ impl ApplyWorker {
             self.publish(revisions);
             self.meters.visible(slice_begun.elapsed());
             for (reply, applied) in answers.drain(..) {
+                debug_assert!(
+                    self.is_visible(applied.log_id.index),
+                    "an answer comes before its View"
+                );
                 reply(applied);
             }
         }
@@ -398,6 +411,7 @@ impl ApplyWorker {
 
     /// Makes a slice visible, then tells the watchers. Without the events of all its revisions, they read it from history.
     fn publish(&mut self, revisions: Option<Vec<Vec<Event>>>) {
+        assert!(!self.void, "a state that failed is published");
         let before = self.state.view();
         let view = self.state.publish();
         let revision = view.revision();
@@ -411,6 +425,7 @@ impl ApplyWorker {
         } else {
             self.published.publish(view);
         }
+        debug_assert!(self.is_visible(self.state.applied().index), "events come before their View");
         match revisions {
             Some(revisions) if !revisions.is_empty() => {
                 let changes = self.feed.is_watched().then(|| Changes::new(revisions, before));
@@ -420,6 +435,11 @@ impl ApplyWorker {
             // If only rights have changed, there is nothing to deliver, but a watch may have to end.
             _ => self.feed.push(revision, None),
         }
+    }
+
+    /// For assertions only, because it takes a lock. They leave the mutant to the simulator.
+    fn is_visible(&self, index: Index) -> bool {
+        self.published.applied() >= index || active(Mutant::EventBeforeApply)
     }
 
     /// Whether more entries must wait for the checkpoint in flight.
@@ -444,7 +464,9 @@ impl ApplyWorker {
         if self.checkpoint_in_flight {
             return None;
         }
+        assert!(!self.void, "a state that failed is checkpointed");
         let mut checkpoint = self.state.checkpoint();
+        assert!(checkpoint.meta.applied.index >= self.checkpointed_at, "a checkpoint goes back");
         if active(Mutant::ApplyTwice) {
             checkpoint.meta.applied.index.0 -= 1;
         }

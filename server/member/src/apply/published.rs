@@ -93,6 +93,8 @@ impl Published {
     pub(super) fn publish(&self, view: View) {
         let mut inner = self.lock();
         let index = view.at().index;
+        let is_in_order = index >= inner.view.at().index || active(Mutant::EventBeforeApply);
+        assert!(is_in_order, "the View at {index} follows the one at {}", inner.view.at());
         let before = std::mem::replace(&mut inner.view, view);
         let still_waiting = inner.waiting.split_off(&index.next());
         let woken = std::mem::replace(&mut inner.waiting, still_waiting);

@@ -50,6 +50,11 @@ impl Samples {
         let (revision, compacted) = state.revision_and_compacted();
         let sample = Sample { index, hash: state.hash(), revision, compacted };
         let mut kept = self.lock();
+        // A second sample of one index could come from a replaced state, and make this member look diverged.
+        assert!(
+            kept.back().is_none_or(|newest| newest.index < index),
+            "sample {index} is out of order"
+        );
         if kept.len() == STATE_SAMPLES_KEPT {
             kept.pop_front();
         }

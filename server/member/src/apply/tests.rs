@@ -96,7 +96,9 @@ async fn a_sample_is_taken_at_every_index_that_is_due() {
     let kept: Vec<u64> = (4..=last / 4).map(|number| 4 * number).collect();
     assert_eq!(indexes, kept, "the newest");
 
-    scene.applier.install(1, empty_state()).await.unwrap();
+    let mut received = empty_state();
+    received.apply(&entry(last + 1, None).0, false).unwrap();
+    scene.applier.install(1, received).await.unwrap();
     assert_eq!(scene.applier.samples().all(), [], "of a state that was replaced");
 }
 

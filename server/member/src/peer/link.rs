@@ -87,7 +87,11 @@ impl<Q: Linked> LeaderLink<Q> {
     }
 
     /// The leader's reply. After an error, or if the future is dropped, the next request opens another link.
-    pub(crate) async fn ask(&mut self, leader: MemberId, request: Q) -> Result<Q::Reply, CallError> {
+    pub(crate) async fn ask(
+        &mut self,
+        leader: MemberId,
+        request: Q,
+    ) -> Result<Q::Reply, CallError> {
         let mut link = match self.idle.take().filter(|(to, _)| *to == leader) {
             Some((_, link)) => link,
             None => Link::open(&self.peers, leader, &[], Lane::Requests).await?,
@@ -146,7 +150,10 @@ impl Linked for AppendRequest {
     const PATH: &'static str = APPENDS;
 
     /// One call carries all, because the follower must get them in order.
-    async fn over_grpc(mut to: Callee, requests: ReceiverStream<Self>) -> Result<Replies<Self>, Status> {
+    async fn over_grpc(
+        mut to: Callee,
+        requests: ReceiverStream<Self>,
+    ) -> Result<Replies<Self>, Status> {
         Ok(to.client.append(to.signed(requests)).await?.into_inner().boxed())
     }
 }
@@ -155,7 +162,10 @@ impl Linked for ProposeRequest {
     type Reply = ProposeReply;
     const PATH: &'static str = PROPOSALS;
 
-    async fn over_grpc(to: Callee, requests: ReceiverStream<Self>) -> Result<Replies<Self>, Status> {
+    async fn over_grpc(
+        to: Callee,
+        requests: ReceiverStream<Self>,
+    ) -> Result<Replies<Self>, Status> {
         Ok(to.call_each(requests, |mut to, request| async move {
             to.client.propose(to.signed(request)).await.map(Response::into_inner)
         }))
@@ -166,7 +176,10 @@ impl Linked for ReadIndexRequest {
     type Reply = ReadIndexReply;
     const PATH: &'static str = READS;
 
-    async fn over_grpc(to: Callee, requests: ReceiverStream<Self>) -> Result<Replies<Self>, Status> {
+    async fn over_grpc(
+        to: Callee,
+        requests: ReceiverStream<Self>,
+    ) -> Result<Replies<Self>, Status> {
         Ok(to.call_each(requests, |mut to, request| async move {
             to.client.read_index(to.signed(request)).await.map(Response::into_inner)
         }))
@@ -178,7 +191,10 @@ impl Linked for LeaseRenewalsRequest {
     const PATH: &'static str = RENEWALS;
 
     /// Each lease needs a call of its own. If that fails, the lease has no result.
-    async fn over_grpc(to: Callee, requests: ReceiverStream<Self>) -> Result<Replies<Self>, Status> {
+    async fn over_grpc(
+        to: Callee,
+        requests: ReceiverStream<Self>,
+    ) -> Result<Replies<Self>, Status> {
         let renew = |mut to: Callee, id| async move {
             let reply = to.client.lease_renew(to.signed(LeaseRenewRequest { id })).await;
             reply.map(Response::into_inner).unwrap_or_default()

@@ -187,7 +187,11 @@ enum Failed {
 
 impl From<CallError> for Failed {
     fn from(error: CallError) -> Self {
-        if error.had_no_effect() || active(Mutant::ForwardRetried) { Self::NotAppended } else { Self::Unknown }
+        if error.had_no_effect() || active(Mutant::ForwardRetried) {
+            Self::NotAppended
+        } else {
+            Self::Unknown
+        }
     }
 }
 

@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::error::Unavailable;
-use crate::peer::pool::Peers;
 use crate::peer::link::LeaderLink;
+use crate::peer::pool::Peers;
 use crate::raft::{Leadership, Raft};
 
 /// Readers that may wait for a round to start; more wait to be let in.

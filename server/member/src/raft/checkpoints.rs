@@ -68,6 +68,8 @@ impl Checkpoints {
             // The store was replaced while the checkpoint was being written.
             return false;
         }
+        let before = marks.last.as_ref().map_or(0, |last| last.sequence);
+        assert!(meta.sequence > before, "checkpoint {} follows {before}", meta.sequence);
         marks.previous = marks.last.as_ref().map(|last| last.applied);
         marks.last = Some(meta.clone());
         drop(marks);
@@ -85,8 +87,13 @@ impl Checkpoints {
     /// Notes that a received state was installed: it is the last checkpoint, and there is none before it.
     pub(crate) fn installed(&self, generation: u64, meta: &Meta) {
         let mut marks = self.lock();
-        let (last, previous) = (Some(meta.clone()), Some(meta.applied));
-        *marks = Marks { generation, last, previous, reported: None };
+        assert!(generation > marks.generation, "each state has a generation of its own");
+        *marks = Marks {
+            generation,
+            last: Some(meta.clone()),
+            previous: Some(meta.applied),
+            reported: None,
+        };
         drop(marks);
         self.inner.durable.send_replace(Some(meta.applied));
     }

@@ -17,6 +17,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
+use super::order::Order;
 use super::payload;
 use super::types::{self, RaftEntry, RaftLogId, RaftVote, TypeConfig, log_id, raft_log_id};
 use crate::limits::APPEND_BYTES_MAX;
@@ -28,11 +29,18 @@ pub(crate) struct LogStore {
     log: RaftLog,
     readers: ReaderPool,
     traces: Traces,
+    /// `None` in a handle that only reads, and in openraft's own suite, which purges and truncates at will.
+    order: Option<Order>,
 }
 
 impl LogStore {
     pub(crate) fn new(log: RaftLog, readers: ReaderPool, traces: Traces) -> Self {
-        Self { log, readers, traces }
+        Self { log, readers, traces, order: None }
+    }
+
+    /// A handle that asserts this order before each change.
+    pub(super) fn in_order(self, order: Order) -> Self {
+        Self { order: Some(order), ..self }
     }
 
     /// Reads at least one entry of `from..to` if any exists, and at most about a megabyte.
@@ -195,13 +203,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if active(Mutant::VoteForgotten) {
             return Ok(());
         }
+        if let Some(order) = &self.order {
+            order.vote(vote);
+        }
         let (done, durable) = oneshot::channel();
         self.log.save_vote(types::to_stored(vote), on_durable(done));
         durable.await.map_err(|_closed| stopping())?
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
-        self.log.save_committed(committed.as_ref().map(log_id));
+        let committed = committed.as_ref().map(log_id);
+        if let Some(order) = &mut self.order {
+            order.commit(committed);
+        }
+        self.log.save_committed(committed);
         Ok(())
     }
 
@@ -240,13 +255,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> Result<(), io::Error> {
+        let last = last.as_ref().map(log_id);
+        if let Some(order) = &self.order {
+            order.truncate(last);
+        }
         let (done, durable) = oneshot::channel();
-        self.log.truncate_after(last.as_ref().map(log_id), on_durable(done));
+        self.log.truncate_after(last, on_durable(done));
         durable.await.map_err(|_closed| stopping())?
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> Result<(), io::Error> {
         let upto: LogId = log_id(&upto);
+        if let Some(order) = &self.order {
+            order.purge(upto);
+        }
         self.log.purge(upto);
         Ok(())
     }

@@ -11,6 +11,7 @@ mod log_store;
 mod membership;
 mod network;
 mod offline;
+mod order;
 mod payload;
 mod read_index;
 mod server;
@@ -51,6 +52,7 @@ pub use self::offline::UnreadableLog;
 pub(crate) use self::offline::{
     alone, ballot, format, is_followed, missed_vote, newest_format, newest_membership, took_part,
 };
+use self::order::Order;
 pub(crate) use self::server::Incoming;
 pub(crate) use self::settings::RaftConfig;
 use self::settings::openraft_config;
@@ -136,7 +138,9 @@ impl Raft {
             purging: purging.clone(),
             electable_from: parts.electable_from,
         };
-        let log_store = LogStore::new(parts.log, parts.readers, parts.traces);
+        let published = parts.applier.published().clone();
+        let order = Order::new(parts.log.clone(), parts.checkpoints.clone(), published);
+        let log_store = LogStore::new(parts.log, parts.readers, parts.traces).in_order(order);
         let installer = parts.installer.clone();
         let state_machine = StateMachine::new(
             parts.applier.clone(),
@@ -148,19 +152,16 @@ impl Raft {
         let inner = Openraft::build(id, Arc::new(config), network, log_store, state_machine)
             .await
             .map_err(ConsensusError::new)?;
-        let heard = LastLeader::new();
-        let (applier, config, stopping) = (parts.applier, parts.config, Shutdown::new());
-        let electable_from = parts.electable_from;
         Ok(Self {
             inner,
-            heard,
+            heard: LastLeader::new(),
             installer,
-            applier,
+            applier: parts.applier,
             purging,
-            config,
-            electable_from,
+            config: parts.config,
+            electable_from: parts.electable_from,
             refusal_told: Arc::new(Once::new()),
-            stopping,
+            stopping: Shutdown::new(),
         })
     }
 

@@ -186,8 +186,11 @@ impl Installer {
             SnapshotData::Received(received) => *received,
             SnapshotData::Live(capture) => self.copy(*capture).await.map_err(io::Error::other)?,
         };
-        self.log_is_durable().await?;
         let Received { state, meta, store, _alone } = received;
+        // openraft ignores a snapshot that ends at a committed entry. An older state would undo acknowledged writes.
+        let applied = applier.published().applied();
+        assert!(meta.applied.index > applied, "a snapshot at {} replaces {applied}", meta.applied);
+        self.log_is_durable().await?;
         let switched = self.readers.run(move || store.make_live()).await;
         switched
             .ok_or_else(|| io::Error::other(SnapshotError::Stopping))?
@@ -308,6 +311,7 @@ impl Building {
         let meta = Meta { blocks: self.blocks, rows: self.rows, ..meta };
         let store = self.new.finish(&meta)?;
         let state = State::open(store.store(), options)?;
+        assert_eq!(state.applied(), meta.applied, "the new store holds the received state");
         Ok(Received { state, meta, store, _alone: self.alone })
     }
 }

@@ -69,7 +69,9 @@ impl Line {
             () = until(deadline) => Err(CallError::Timeout(limit)),
         };
         match reply {
-            Ok(reply) => self.settle_oldest(Ok(reply.outcomes.into_iter().map(from_outcome).collect())),
+            Ok(reply) => {
+                self.settle_oldest(Ok(reply.outcomes.into_iter().map(from_outcome).collect()))
+            }
             Err(error) if error.had_no_effect() => self.settle_oldest(Err(error.into())),
             Err(error) => self.close(error.into()),
         }
