@@ -121,7 +121,7 @@ fn refuse_unserved(given: &Given, without_effect: &mut Vec<String>) -> Result<()
             flag = named;
         }
         match flag.role {
-            Role::Served | Role::Always(_) | Role::Alias(_) => {}
+            Role::Served | Role::Own | Role::Always(_) | Role::Alias(_) => {}
             Role::Ignored => without_effect.push(format!("--{name}")),
             Role::Moot(_) | Role::Refused(_) if is_default(flag, value) => {}
             Role::Moot(why) => without_effect.push(format!("--{name}: {why}")),

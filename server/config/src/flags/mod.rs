@@ -30,6 +30,8 @@ pub(crate) enum Kind {
 pub(crate) enum Role {
     /// kvd does what the flag's help says.
     Served,
+    /// The same, for a flag that etcd does not have.
+    Own,
     /// Another name for this flag.
     Alias(&'static str),
     /// The flag has no effect, as in etcd.
@@ -172,7 +174,7 @@ pub(crate) fn help() -> String {
     );
     for flag in table::SERVED {
         text.push_str(&format!("  --{} {}{}\n", flag.name, flag.kind.word(), default_note(flag)));
-        text.push_str(&format!("    \t{}\n", flag.help));
+        text.push_str(&format!("    \t{}\n", meaning(flag)));
     }
     text.push_str(
         "\netcd's other flags are recognized; server/docs/flags.md says how each is treated.\n",
@@ -184,8 +186,9 @@ pub(crate) fn help() -> String {
 #[cfg(test)]
 pub(crate) fn markdown() -> String {
     let mut text = String::from(
-        "# Flags\n\n\
-         Flags, defaults and environment variables are the same as in etcd.\n\
+        "# The flags of kvd\n\n\
+         kvd has etcd's flags, and its own, which are marked \"Only in kvd\".\n\
+         [Some defaults](differences.md#defaults-that-depend-on-the-programs-name) depend on the program's name.\n\
          You can set a flag in three ways:\n\n\
          - on the command line: `--name=value` or `--name value`, also with a single dash;\n\
          - in the environment: `ETCD_NAME=value` or `KVD_NAME=value`, in capitals and with `_` in place of `-`;\n\
@@ -198,7 +201,7 @@ pub(crate) fn markdown() -> String {
          | flag | type | default | meaning |\n|---|---|---|---|\n",
     );
     for flag in table::SERVED {
-        text.push_str(&row(flag, &flag.help.replace('|', "\\|")));
+        text.push_str(&row(flag, &meaning(flag).replace('|', "\\|")));
     }
     /// The note on a flag in a section; `None` if the flag belongs to another section.
     type Why = fn(Role) -> Option<&'static str>;
@@ -257,6 +260,11 @@ fn row(flag: &Flag, note: &str) -> String {
     format!("| `--{}` | {} | {default} | {note} |\n", flag.name, flag.kind.word())
 }
 
+fn meaning(flag: &Flag) -> String {
+    let origin = if flag.role == Role::Own { " Only in kvd." } else { "" };
+    format!("{}{origin}", flag.help)
+}
+
 fn default_note(flag: &Flag) -> String {
     if flag.default.is_empty() { String::new() } else { format!(" (default {})", flag.default) }
 }
@@ -275,9 +283,10 @@ mod tests {
             let complaint = flag.kind.complaint(flag.default);
             let may_be_empty = flag.kind == Kind::Urls && flag.default.is_empty();
             assert!(complaint.is_none() || may_be_empty, "{}: {complaint:?}", flag.name);
-            assert_eq!(flag.help.is_empty(), flag.role != Role::Served, "{}", flag.name);
+            assert_eq!(flag.help.is_empty(), !matches!(flag.role, Role::Served | Role::Own), "{}", flag.name);
         }
         assert_eq!(names.len(), 167 + 20, "etcd's flags of 3.4 to 3.8, and ours");
+        assert_eq!(all().filter(|flag| flag.role == Role::Own).count(), 20);
         for flag in unserved::OTHERS {
             let Role::Alias(of) = flag.role else { continue };
             let named = find(of).is_some_and(|named| named.kind == flag.kind);

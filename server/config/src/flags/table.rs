@@ -6,6 +6,10 @@ const fn served(name: &'static str, kind: Kind, default: &'static str, help: &'s
     Flag { name, kind, default, role: Role::Served, help }
 }
 
+const fn own(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+    Flag { name, kind, default, role: Role::Own, help }
+}
+
 /// The default, as etcd writes it.
 const ROTATION: &str = "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}";
 
@@ -70,34 +74,34 @@ pub(crate) const SERVED: &[Flag] = &[
         "force-new-cluster",
         Kind::Bool,
         "false",
-        "Continue as the only member, with the existing data, after a majority was lost for good; it acts once, and again only after a start without it.",
+        "Continue as the only member, with the existing data, after the quorum was lost for good; it acts once, and again only after a start without it.",
     ),
-    served(
+    own(
         "topology",
         Kind::Text,
         "",
-        "`stacked` on a control plane's host: also listens on 127.0.0.1, and yields to its neighbours. `external` on a \
+        "`stacked` on a control plane's host: also listens on 127.0.0.1, and yields CPU time to other processes. `external` on a \
          separate host: serves `--client-networks`.",
     ),
-    served(
+    own(
         "high-availability-mode",
         Kind::Text,
         "off",
         "How clients reach a certain member through a shared address: `path`, `subdomain` or `off`. Clients that come through it get a list of members with such addresses.",
     ),
-    served(
+    own(
         "shared-domain",
         Kind::Text,
         "",
         "Domain and port for the mode `subdomain`: with `kv.example:2379`, member `a` is at `a.kv.example:2379`.",
     ),
-    served(
+    own(
         "trusted-proxies",
         Kind::Text,
         "",
-        "Common names of proxies that end the encryption and may say who their clients are, separated by commas. They can act as any user.",
+        "Common names of proxies that terminate TLS and may name their clients, separated by commas. They can act as any user.",
     ),
-    served(
+    own(
         "client-networks",
         Kind::Text,
         "",
@@ -119,40 +123,40 @@ pub(crate) const SERVED: &[Flag] = &[
         "bcrypt-cost",
         Kind::Uint,
         "10",
-        "How much work it is to hash a password, from 4 to 31; each step doubles it.",
+        "Cost of hashing a password, from 4 to 31; each step doubles the CPU time.",
     ),
-    served(
+    own(
         "end-watches",
         Kind::Bool,
         "true",
-        "End a watch when its user loses the right to its keys; off by default if the program is called `etcd`.",
+        "End a watch when its user loses the permission for its keys; off by default if the program is called `etcd`.",
     ),
     served(
         "cert-file",
         Kind::Text,
         "",
-        "Certificate of the ports for clients, with those of the authorities that signed it, in PEM format.",
+        "TLS certificate of the client ports, followed by its intermediate CAs, in PEM format.",
     ),
     served("key-file", Kind::Text, "", "Private key of `--cert-file`."),
     served(
         "client-cert-auth",
         Kind::Bool,
         "false",
-        "Demand a certificate from every client; `--trusted-ca-file` does so, too.",
+        "Require a certificate from every client (mTLS); `--trusted-ca-file` does so, too.",
     ),
     served(
         "trusted-ca-file",
         Kind::Text,
         "",
-        "Authorities that sign the certificates of clients; by default those of the operating system.",
+        "CAs that sign the certificates of clients; by default those of the operating system.",
     ),
     served(
         "client-crl-file",
         Kind::Text,
         "",
-        "List of revoked certificates, which clients may not use.",
+        "Certificate revocation list (CRL) for clients' certificates.",
     ),
-    served(
+    own(
         "client-cert-allowed-cn",
         Kind::Text,
         "",
@@ -168,34 +172,34 @@ pub(crate) const SERVED: &[Flag] = &[
         "auto-tls",
         Kind::Bool,
         "false",
-        "Make a certificate for the ports for clients if none is given.",
+        "Generate a self-signed certificate for the client ports if none is given.",
     ),
-    served("peer-cert-file", Kind::Text, "", "Certificate of the ports for members."),
+    served("peer-cert-file", Kind::Text, "", "TLS certificate of the peer ports."),
     served("peer-key-file", Kind::Text, "", "Private key of `--peer-cert-file`."),
     served(
         "peer-client-cert-file",
         Kind::Text,
         "",
-        "Certificate to show to other members; by default `--peer-cert-file`.",
+        "Client certificate for connections to other members; by default `--peer-cert-file`.",
     ),
     served("peer-client-key-file", Kind::Text, "", "Private key of `--peer-client-cert-file`."),
     served(
         "peer-client-cert-auth",
         Kind::Bool,
         "false",
-        "Demand a certificate from every other member; `--peer-trusted-ca-file` does so, too.",
+        "Require a certificate from every other member (mTLS); `--peer-trusted-ca-file` does so, too.",
     ),
     served(
         "peer-trusted-ca-file",
         Kind::Text,
         "",
-        "Authorities that sign the certificates of members; by default those of the operating system.",
+        "CAs that sign the certificates of members; by default those of the operating system.",
     ),
     served(
         "peer-crl-file",
         Kind::Text,
         "",
-        "List of revoked certificates, which members may not use.",
+        "Certificate revocation list (CRL) for members' certificates.",
     ),
     served(
         "peer-cert-allowed-cn",
@@ -219,7 +223,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "peer-auto-tls",
         Kind::Bool,
         "false",
-        "Make a certificate for the ports for members if none is given; members then do not check each other's.",
+        "Generate a self-signed certificate for the peer ports if none is given; members then do not check each other's.",
     ),
     served(
         "self-signed-cert-validity",
@@ -301,7 +305,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "0",
         "Bytes of data above which writes that add data are refused; 0 means 2 GiB, negative means no limit.",
     ),
-    served(
+    own(
         "clear-space-alarm",
         Kind::Bool,
         "true",
@@ -320,7 +324,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "How much history to keep: hours or a duration, or a number of revisions; 0 means all.",
     ),
     served("max-request-bytes", Kind::Uint, "1572864", "Maximum size of a write in bytes."),
-    served(
+    own(
         "max-response-bytes",
         Kind::Uint,
         "134217728",
@@ -333,13 +337,13 @@ pub(crate) const SERVED: &[Flag] = &[
         "4294967295",
         "Maximum number of concurrent requests per connection.",
     ),
-    served(
+    own(
         "client-threads",
         Kind::Uint,
         "0",
-        "Threads that serve the connections of clients; 0 for one per four processors, up to eight.",
+        "Threads that serve the connections of clients; 0 for one per four CPU cores, up to eight.",
     ),
-    served(
+    own(
         "avoid-leadership",
         Kind::Bool,
         "false",
@@ -374,19 +378,19 @@ pub(crate) const SERVED: &[Flag] = &[
         "grpc-keepalive-timeout",
         Kind::Duration,
         "20s",
-        "Time after which a connection that does not answer a ping is closed.",
+        "Time after which a connection that does not respond to a ping is closed.",
     ),
-    served(
+    own(
         "max-connection-age",
         Kind::Duration,
         "0s",
-        "Time after which a client is asked to make a new connection, so that a balancer can choose another member for it; 0 means never.",
+        "Time after which a client is asked to make a new connection, so that a load balancer can choose another member for it; 0 means never.",
     ),
-    served(
+    own(
         "max-connection-age-grace",
         Kind::Duration,
         "0s",
-        "Additional time after which watches and other streams of such a connection are cut off, and continue elsewhere; 0 means never.",
+        "Additional time after which watches and other streams of such a connection are closed, and continue elsewhere; 0 means never.",
     ),
     served(
         "watch-progress-notify-interval",
@@ -414,43 +418,43 @@ pub(crate) const SERVED: &[Flag] = &[
         "default",
         "`default` or `stderr`, `stdout`, and file paths, separated by commas.",
     ),
-    served(
+    own(
         "audit-log",
         Kind::Text,
         "",
         "File for refused requests, and for changes of users, roles, members and alarms; rotated like the log.",
     ),
-    served(
+    own(
         "audit-level",
         Kind::Text,
         "change",
         "`change`, or `write` to have all writes in the audit log, too.",
     ),
-    served(
+    own(
         "adopt-etcd-data",
         Kind::Bool,
         "false",
         "Take over etcd's data in `--data-dir`, together with the other members of its cluster; its files stay in `member.etcd`.",
     ),
-    served(
+    own(
         "backup-to",
         Kind::Text,
         "",
-        "Folder (`file:///…`) or bucket (`s3://…`) to which the leader writes backups; the same for all members.",
+        "Directory (`file:///…`) or bucket (`s3://…`) to which the leader writes backups; the same for all members.",
     ),
-    served(
+    own(
         "backup-every",
         Kind::Duration,
         "1h",
-        "Pause between two snapshots; the log between them is kept, too.",
+        "Interval between two snapshots; the writes between them are kept too, for point-in-time recovery.",
     ),
-    served(
+    own(
         "backup-keep",
         Kind::Duration,
         "168h",
-        "How far back each moment can be restored; older backups are removed.",
+        "Retention of backups: how far back point-in-time recovery reaches.",
     ),
-    served(
+    own(
         "backup-key-file",
         Kind::Text,
         "",
