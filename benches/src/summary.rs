@@ -75,36 +75,20 @@ const SERIALIZABLE_64_ON_8: Of =
 const TXN_64_ON_8: Of = &[("workload", "txn"), ("clients", "64"), ("connections", "8")];
 const RANGE_64_ON_8: Of = &[("workload", "range"), ("clients", "64"), ("connections", "8")];
 const MILLION_KEYS: Of = &[("keys", "1000000")];
-const MILLION_PUTS: Of = &[("puts", "1000000"), ("value_bytes", "256")];
-const LEASES_ENDING: Of = &[("leases", "100000")];
 
 const LINES: &[Line] = &[
-    line("puts a second, 1 client", "run", PUT_1, "/per_second").more(),
-    line("puts a second, 64 clients with a connection each", "run", PUT_64, "/per_second").more(),
-    line("p99 of these puts, ms", "run", PUT_64, "/p99_micros").shown(1e3, 1),
-    line("processor time of all members for each, µs", "run", PUT_64, "/server_cpu_micros"),
+    line("throughput: puts/s, 1 client", "run", PUT_1, "/per_second").more(),
+    line("puts/s, 64 clients with a connection each", "run", PUT_64, "/per_second").more(),
+    line("p99 latency of these puts, ms", "run", PUT_64, "/p99_micros").shown(1e3, 1),
+    line("CPU time of all members for each, µs", "run", PUT_64, "/server_cpu_micros"),
     line("bytes written to the device for each", "run", PUT_64, "/device_bytes"),
-    line("puts a second, 64 clients on 8 connections", "run", PUT_64_ON_8, "/per_second").more(),
+    line("puts/s, 64 clients on 8 connections", "run", PUT_64_ON_8, "/per_second").more(),
     line("… linearizable reads", "run", GET_64_ON_8, "/per_second").more(),
     line("… serializable reads", "run", SERIALIZABLE_64_ON_8, "/per_second").more(),
     line("… Kubernetes' transactions", "run", TXN_64_ON_8, "/per_second").more(),
     line("… lists of 500 keys", "run", RANGE_64_ON_8, "/per_second").more(),
     line(
-        "p99 of puts while a million revisions are compacted, ms",
-        "compaction",
-        MILLION_PUTS,
-        "/compacting/p99_micros",
-    )
-    .shown(1e3, 1),
-    line(
-        "p99 of puts while 100,000 leases end, ms",
-        "lease-expiry",
-        LEASES_ENDING,
-        "/expiry/p99_micros",
-    )
-    .shown(1e3, 1),
-    line(
-        "from a leader's death to the next answer, s",
+        "failover after the leader's process dies, s",
         "restart",
         MILLION_KEYS,
         "/failover_seconds",

@@ -1,19 +1,19 @@
 //! The commands in the manual that need only kvd. The tier `peers` runs the others.
 
 use anyhow::Result;
-use kvd_tests::manual::{check_page, check_sections};
+use kvd_tests::manual::{BACKUPS, OPERATIONS, SECURITY, check};
 
 #[test]
 fn operations_work_as_the_page_says() -> Result<()> {
-    check_sections(|commands| !commands.contains("etcdctl"), &[])
+    check(OPERATIONS, &[])
 }
 
 #[test]
 fn backups_work_as_the_page_says() -> Result<()> {
-    check_page("backup.md", &[])
+    check(BACKUPS, &[])
 }
 
 #[test]
 fn certificates_work_as_the_page_says() -> Result<()> {
-    check_page("security.md", &[])
+    check(SECURITY, &[])
 }

@@ -14,7 +14,7 @@ const MACHINE: &str = std::env::consts::ARCH;
 /// The files below `share` in the archive and in the Debian package.
 const SHARED_FILES: [&str; 7] = [
     "doc/kvd/LICENSE",
-    "doc/kvd/operate.md",
+    "doc/kvd/recover.md",
     "man/man1/kvctl.1",
     "man/man8/kvd.8",
     "bash-completion/completions/kvctl",

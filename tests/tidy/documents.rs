@@ -1,9 +1,10 @@
-//! Checks that linked and named pages exist, and that no text cites a numbered rule or a path of one person's machine.
+//! Checks that linked pages and quoted messages exist, and that no text cites a numbered rule or a path of one person's machine.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::Path;
 
-use crate::source::{File, files};
+use crate::source::{File, files, rust_files};
 
 #[test]
 fn links_lead_somewhere() {
@@ -13,8 +14,14 @@ fn links_lead_somewhere() {
         let folder = root.join(&file.path);
         let folder = folder.parent().expect("a file lies in a folder");
         for link in links(&file.text) {
-            let target = link.split('#').next().unwrap_or_default();
-            if !link.contains("://") && !target.is_empty() && !folder.join(target).exists() {
+            let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target =
+                if target.is_empty() { root.join(&file.path) } else { folder.join(target) };
+            let has_anchor = || {
+                fs::read_to_string(&target).is_ok_and(|page| anchors(&page).any(|it| it == anchor))
+            };
+            let is_there = if anchor.is_empty() { target.exists() } else { has_anchor() };
+            if !link.contains("://") && !is_there {
                 wrong.push(format!("{}: {link}", file.path));
             }
         }
@@ -26,6 +33,29 @@ fn links_lead_somewhere() {
 fn links(text: &str) -> Vec<&str> {
     let targets = text.split("](").skip(1);
     targets.filter_map(|rest| rest.split_once(')').map(|(target, _)| target)).collect()
+}
+
+/// The anchors that GitHub gives to the headings of a page.
+fn anchors(page: &str) -> impl Iterator<Item = String> {
+    page.lines().filter(|line| line.starts_with('#')).map(|line| {
+        let heading = line.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
+        heading.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    })
+}
+
+/// Operators search the page for the message that they see, so it must change with the code.
+#[test]
+fn messages_on_the_page_for_troubleshooting_exist() {
+    let server = rust_files().into_iter().filter(|file| file.path.starts_with("server/"));
+    let code: String = server.map(|file| file.text).collect();
+    // A string continues after a backslash at the end of a line.
+    let code: String = code.split("\\\n").map(str::trim_start).collect();
+    let page = include_str!("../../server/docs/troubleshoot.md");
+    let first_cells = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+    let quoted = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    let is_gone = |message: &&str| message.split('…').any(|part| !code.contains(part.trim()));
+    let gone: Vec<&str> = quoted.filter(|message| message.contains(' ')).filter(is_gone).collect();
+    assert!(gone.is_empty(), "the server has no such message: {gone:#?}");
 }
 
 #[test]

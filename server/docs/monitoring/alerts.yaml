@@ -17,8 +17,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has lost its majority"
-          description: The cluster accepts no writes. Start the members again. If they are lost for good, see "Recovering from a lost majority" in operate.md.
+          summary: "{{ $labels.job }} has lost its quorum"
+          description: The cluster accepts no writes. Start the members again. If they are lost for good, see "Quorum loss" in recover.md.
       - alert: KvdNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m
@@ -39,7 +39,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} needs {{ $value }} s to sync its log"
-          description: Every write waits until a majority of members have synced their logs. Check the disk.
+          description: Every write waits until a quorum of members have synced their logs. Check the disk.
       - alert: KvdSlowPeers
         expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0.15
         for: 10m
@@ -127,7 +127,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Alarm {{ $labels.alarm }} is active in {{ $labels.job }}"
-          description: NOSPACE means that the quota is used up, and kvd refuses writes that add data. CORRUPT means that the states of members differ. See operate.md.
+          description: NOSPACE means that the quota is used up, and kvd refuses writes that add data. CORRUPT means that the states of members differ. See size.md and recover.md.
       - alert: KvdDiskNearlyFull
         expr: kvd_disk_nearly_full == 1
         for: 1m

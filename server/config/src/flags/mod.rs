@@ -283,7 +283,12 @@ mod tests {
             let complaint = flag.kind.complaint(flag.default);
             let may_be_empty = flag.kind == Kind::Urls && flag.default.is_empty();
             assert!(complaint.is_none() || may_be_empty, "{}: {complaint:?}", flag.name);
-            assert_eq!(flag.help.is_empty(), !matches!(flag.role, Role::Served | Role::Own), "{}", flag.name);
+            assert_eq!(
+                flag.help.is_empty(),
+                !matches!(flag.role, Role::Served | Role::Own),
+                "{}",
+                flag.name
+            );
         }
         assert_eq!(names.len(), 167 + 20, "etcd's flags of 3.4 to 3.8, and ours");
         assert_eq!(all().filter(|flag| flag.role == Role::Own).count(), 20);

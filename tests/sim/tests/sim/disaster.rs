@@ -1,4 +1,4 @@
-//! Most members are lost, and an operator recovers the rest (`server/docs/operate.md`).
+//! Most members are lost, and an operator recovers the rest (`server/docs/recover.md`).
 
 use std::time::Duration;
 
