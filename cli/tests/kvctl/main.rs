@@ -15,6 +15,7 @@ mod mirror;
 mod mistakes;
 mod moments;
 mod office;
+mod pinned;
 mod reads;
 mod serverless;
 mod streams;
