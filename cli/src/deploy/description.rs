@@ -10,12 +10,12 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
+use anyhow::{Result, anyhow, bail};
 use kvd_config::{Invocation, Topology};
 use serde::Deserialize;
 
-pub(crate) use self::entrance::{
-    AddressManager, Balancers, Bgp, CloudBalancer, Host, Program, Provider, VirtualAddress,
-};
+pub(crate) use self::entrance::{AddressManager, Host, Program};
+use self::entrance::{Balancers, Bgp, CloudBalancer, Provider, VirtualAddress};
 pub(crate) use self::mode::{GATEWAY, Mode};
 use crate::failure::Failure;
 
@@ -34,16 +34,16 @@ Description of the cluster, in YAML:
   client-port: 2379
   peer-port: 2380
   metrics-port: 2381
-  certificates: /etc/kubernetes/pki/etcd  # encrypts all connections; kvctl tls makes the files
+  certificates: /etc/kubernetes/pki/etcd  # mTLS for all connections; kvctl tls makes the files
   revocation-list: true           # false for files of kubeadm or another tool: they have no revoked.crl, and other names
   flags: [--quota-backend-bytes=8589934592]
 
-  balancers:                      # hosts that spread clients over the members
+  balancers:                      # load balancers in front of the members
     program: haproxy              # or nginx, envoy, ipvs
     hosts: [{name: lb1, address: 10.0.0.11}, {name: lb2, address: 10.0.0.12}]
     domain: kv.example            # their name; needs certificates
     mode: subdomain               # a.kv.example leads to member a; with path, kv.example/m/a does
-  virtual-addresses:              # each is held by one healthy balancer; without balancers, by a member
+  virtual-addresses:              # VIPs; each is held by one healthy balancer; without balancers, by a member
   - address: 10.0.0.20
     interface: eth0               # default: the interface of the route to the address
     router-id: 51                 # 1 to 255; default: derived from the cluster's name and the address
@@ -174,14 +174,15 @@ impl Description {
         let texts = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         let endpoint = foreign::control_plane_endpoint(&texts);
         for (file, text) in files.iter().zip(texts) {
-            let failed = |error: String| Failure::error(format!("{}: {error}", file.display()));
+            let failed =
+                |error: anyhow::Error| Failure::error(format!("{}: {error}", file.display()));
             if let Some(settings) = foreign::parse(&text, endpoint.as_deref()).map_err(failed)? {
                 added.push((file, settings));
                 continue;
             }
             let cluster = Self { file: file.clone(), ..Self::parse(&text).map_err(failed)? };
             if described.replace(cluster).is_some() {
-                return Err(failed("a second description of a cluster; one is needed".to_owned()));
+                return Err(failed(anyhow!("a second description of a cluster; one is needed")));
             }
         }
         let mut cluster = described.ok_or_else(|| {
@@ -196,27 +197,24 @@ impl Description {
     }
 
     /// Parses a description. The error says what is wrong with it.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let read: Self = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let read: Self = serde_saphyr::from_str(text)?;
         if read.members.is_empty() {
-            return Err("members: at least one is needed".to_owned());
+            bail!("members: at least one is needed");
         }
         if let Some(member) = read.members.iter().find(|member| !is_name(&member.name)) {
-            return Err(format!(
-                "members: {:?} is not a name of letters, digits and -_.",
-                member.name
-            ));
+            bail!("members: {:?} is not a name of letters, digits and -_.", member.name);
         }
         let balancers = read.balancers.iter().flat_map(|it| &it.hosts).map(|host| &host.name);
         let mut hosts = read.members.iter().map(|member| &member.name).chain(balancers);
         let folder = hosts.find(|name| OWN_FOLDERS.contains(&name.as_str()));
         if let Some(name) = folder.filter(|_| read.certificates.is_some()) {
-            return Err(format!("the name {name:?} is that of a folder for other certificates"));
+            bail!("the name {name:?} is that of a folder for other certificates");
         }
         let names: BTreeSet<_> = read.members.iter().map(|member| &member.name).collect();
         let addresses: BTreeSet<_> = read.members.iter().map(|member| member.address).collect();
         if names.len() < read.members.len() || addresses.len() < read.members.len() {
-            return Err("members: two have the same name or address".to_owned());
+            bail!("members: two have the same name or address");
         }
         read.check_text()?;
         read.check_entrance()?;
@@ -359,22 +357,21 @@ impl Description {
     }
 
     /// Checks that the members would start with their flags. The error names the file.
-    pub(crate) fn verify(&self, topology: Topology) -> Result<(), String> {
-        let named = |error| format!("{}: {error}", self.file.display());
+    pub(crate) fn verify(&self, topology: Topology) -> Result<()> {
+        let named = |error| anyhow!("{}: {error}", self.file.display());
         self.verify_flags(topology).map_err(named)
     }
 
-    fn verify_flags(&self, topology: Topology) -> Result<(), String> {
+    fn verify_flags(&self, topology: Topology) -> Result<()> {
         if let Some(address) = self.api_address.filter(|_| topology == Topology::External) {
-            return Err(format!(
+            bail!(
                 "{address} is the address of the API servers, which run on other hosts: give the store one of its own in virtual-addresses"
-            ));
+            );
         }
         let is_open = self.clients.is_empty() && self.certificates.is_none();
         if is_open && self.members_hold_addresses() {
-            return Err(
+            bail!(
                 "virtual-addresses: members then listen on all interfaces, so clients or certificates must be set"
-                    .to_owned(),
             );
         }
         for member in &self.members {
@@ -382,12 +379,12 @@ impl Description {
             let no_file = |_: &std::path::Path| Err(std::io::ErrorKind::NotFound.into());
             match kvd_config::parse("kvd", &flags, [], no_file) {
                 Ok(Invocation::Serve(config)) => {
-                    config.verify_bootstrap(str::to_owned).map_err(|error| error.to_string())?;
+                    config.verify_bootstrap(str::to_owned)?;
                 }
                 Ok(Invocation::Print(_)) => {
-                    return Err("flags: --help and --version start no member".into());
+                    bail!("flags: --help and --version start no member");
                 }
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())
@@ -408,7 +405,9 @@ mod tests {
         let initial = "--initial-cluster=a=http://10.0.0.1:2380,b=http://[fd00::1]:2380";
         assert!(flags.contains(&initial.to_owned()), "{flags:?}");
         cluster.verify(Topology::Stacked).unwrap();
-        assert!(cluster.verify(Topology::External).unwrap_err().contains("client-networks"));
+        assert!(
+            cluster.verify(Topology::External).unwrap_err().to_string().contains("client-networks")
+        );
     }
 
     #[test]
@@ -420,7 +419,7 @@ mod tests {
         assert_eq!(flags.matches("http://").count(), 1, "the port for metrics on loopback");
         cluster.verify(Topology::Stacked).unwrap();
         let ca = "members: [{name: ca, address: 10.0.0.1}]\ncertificates: /pki";
-        assert!(Description::parse(ca).unwrap_err().contains("folder"));
+        assert!(Description::parse(ca).unwrap_err().to_string().contains("folder"));
     }
 
     #[test]
@@ -440,7 +439,7 @@ mod tests {
     fn what_is_wrong_is_named() {
         let error = |text: &str| {
             let described = Description::parse(text);
-            described.and_then(|cluster| cluster.verify(Topology::Stacked)).unwrap_err()
+            described.and_then(|cluster| cluster.verify(Topology::Stacked)).unwrap_err().to_string()
         };
         assert!(error("members: []").contains("at least one"));
         assert!(error("members: [{name: a/b, address: 10.0.0.1}]").contains("not a name"));

@@ -31,7 +31,7 @@ pub(crate) struct Plan {
     /// Members of the store [default: one on each control plane's server, or 3 with --topology=external]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=COUNT_MAX))]
     members: Option<u32>,
-    /// Servers that only balance connections
+    /// Servers that are only load balancers
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=COUNT_MAX))]
     balancers: Option<u32>,
     /// Servers that only run workloads

@@ -1,5 +1,5 @@
-//! The files of `kvctl generate` stay as they are, byte for byte. `pinned.txt` has the files of the first description
-//! in full, and a digest of each other variant.
+//! The files of `kvctl generate` stay as they are, byte for byte. `pinned.txt` has a digest of each distinct file, and a
+//! failure prints the files that changed.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,7 +14,8 @@ use crate::support::{KVCTL, bare};
 const PINNED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kvctl/pinned.txt");
 
 const ONE: &str = "members: [{name: a, address: 10.0.0.1}]";
-const TWO: &str = "members: [{name: a, address: 10.0.0.1}, {name: b, address: 'fd00::2', data-dir: /b}]";
+const TWO: &str =
+    "members: [{name: a, address: 10.0.0.1}, {name: b, address: 'fd00::2', data-dir: /b}]";
 const CLIENTS: &str = "clients: [10.1.0.0/16, 'fd01::7']";
 const TLS: &str = "certificates: /pki/etcd";
 const HAPROXY: &str = "balancers:\n  program: haproxy\n  hosts: [{name: lb, address: 10.0.0.9}]";
@@ -24,7 +25,8 @@ const IPVS: &str = "balancers:\n  program: ipvs\n  hosts: [{name: lb, address: 1
 const DOMAIN: &str = "  domain: kv.example";
 const PATH: &str = "  mode: path";
 const VIP: &str = "virtual-addresses: [{address: 10.0.0.20, interface: eth0}]";
-const VIPS: &str = "virtual-addresses: [{address: 10.0.0.20, router-id: 7}, {address: 'fd00::20', strict: true}]";
+const VIPS: &str =
+    "virtual-addresses: [{address: 10.0.0.20, router-id: 7}, {address: 'fd00::20', strict: true}]";
 const BIRD: &str = "address-manager: bird\nbgp:\n  as-number: 1\n  \
     routers: [{address: 10.0.0.254, as-number: 2}, {address: 'fd00::fe', as-number: 3}]";
 const TEXT: &str = "program: /my bin/kvd\nimage: registry:5000/my/kvd\ndata-dir: '/a: \"100%\" {{ b }}'\n\
@@ -60,17 +62,15 @@ fn generated_files_are_as_pinned() -> Result<()> {
     let mut found = String::new();
     let mut changed = String::new();
     let mut seen = BTreeSet::new();
-    for (number, (case, flags, description)) in CASES.iter().enumerate() {
+    for (case, flags, description) in CASES {
         let files = generate(flags, &description.join("\n"))?;
         let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
         writeln!(found, "=== {case}: {}", names.join(" "))?;
         for (name, text) in files.iter().filter(|&file| seen.insert(file.clone())) {
-            let hash = u32::from_be_bytes(digest(&SHA256, text.as_bytes()).as_ref()[..4].try_into()?);
+            let hash =
+                u32::from_be_bytes(digest(&SHA256, text.as_bytes()).as_ref()[..4].try_into()?);
             let heading = format!("--- {name} {hash:08x}\n");
             found += &heading;
-            if number == 0 {
-                found += text;
-            }
             if !pinned.contains(&heading) {
                 write!(changed, "--- {case}: {name}\n{text}")?;
             }
@@ -79,7 +79,10 @@ fn generated_files_are_as_pinned() -> Result<()> {
     if settings::is_recording() {
         return Ok(fs::write(PINNED, found)?);
     }
-    ensure!(found == pinned, "{changed}\nThe files have changed. If that is intended, run this test with KVD_RECORD=1.");
+    ensure!(
+        found == pinned,
+        "{changed}\nThe files have changed. If that is intended, run this test with KVD_RECORD=1."
+    );
     Ok(())
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU8;
 
+use anyhow::{Result, anyhow, bail};
 use kvd_config::Topology;
 use ring::digest::{SHA256, digest};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::foreign::Settings;
 use super::{Description, Mode, is_name};
@@ -52,8 +53,8 @@ pub(crate) enum AddressManager {
 }
 
 /// How hosts announce virtual addresses to routers.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all(deserialize = "kebab-case"), deny_unknown_fields)]
 pub(crate) struct Bgp {
     /// The number of the hosts' own network.
     pub(crate) as_number: u32,
@@ -61,16 +62,16 @@ pub(crate) struct Bgp {
 }
 
 /// A router, with the number of its network.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all(deserialize = "kebab-case"), deny_unknown_fields)]
 pub(crate) struct Router {
     pub(crate) address: IpAddr,
     pub(crate) as_number: u32,
 }
 
 /// A balancer that a cloud provider makes for a Service of Kubernetes.
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(rename_all(deserialize = "kebab-case"), deny_unknown_fields)]
 pub(crate) struct CloudBalancer {
     pub(crate) provider: Provider,
     /// Whether only the provider's private network reaches it.
@@ -84,7 +85,7 @@ fn internal() -> bool {
 }
 
 /// A cloud provider.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Provider {
     Aws,
@@ -229,16 +230,16 @@ impl Description {
     }
 
     /// Checks balancers and virtual addresses.
-    pub(super) fn check_entrance(&self) -> Result<(), String> {
+    pub(super) fn check_entrance(&self) -> Result<()> {
         let hosts = self.balancers.as_ref().map_or(&[][..], |balancers| &balancers.hosts);
         if self.balancers.is_some() && hosts.is_empty() {
-            return Err("balancers: at least one host is needed".to_owned());
+            bail!("balancers: at least one host is needed");
         }
         if let Some(host) = hosts.iter().find(|host| !is_name(&host.name)) {
             let name = &host.name;
-            return Err(format!("balancers: {name:?} is not a name of letters, digits and -_."));
+            bail!("balancers: {name:?} is not a name of letters, digits and -_.");
         }
-        self.check_mode().map_err(|reason| format!("balancers: {reason}"))?;
+        self.check_mode().map_err(|reason| anyhow!("balancers: {reason}"))?;
         // A balancer and a member would need the same ports.
         let members = self.members.iter().map(|member| (&member.name, member.address));
         let all: Vec<_> =
@@ -246,56 +247,52 @@ impl Description {
         let names: BTreeSet<_> = all.iter().map(|(name, _)| name).collect();
         let mut addresses: BTreeSet<_> = all.iter().map(|(_, address)| *address).collect();
         if names.len() < all.len() || addresses.len() < all.len() {
-            return Err("balancers: each needs a name and a host of its own".to_owned());
+            bail!("balancers: each needs a name and a host of its own");
         }
         let mut ids = BTreeSet::new();
         for VirtualAddress { address, interface, router_id, .. } in &self.virtual_addresses {
             if !addresses.insert(*address) {
-                return Err(format!("virtual-addresses: {address} is already in use"));
+                bail!("virtual-addresses: {address} is already in use");
             }
             if let Some(name) = interface.as_ref().filter(|name| !is_interface(name)) {
-                return Err(format!("virtual-addresses: {name:?} is not an interface's name"));
+                bail!("virtual-addresses: {name:?} is not an interface's name");
             }
             if let Some(id) = router_id.filter(|id| !ids.insert(*id)) {
-                return Err(format!("virtual-addresses: two have the router id {id}"));
+                bail!("virtual-addresses: two have the router id {id}");
             }
         }
         if !self.virtual_addresses.is_empty() && self.holders().len() > HOLDERS_MAX {
-            return Err(format!("virtual-addresses: at most {HOLDERS_MAX} hosts can hold them"));
+            bail!("virtual-addresses: at most {HOLDERS_MAX} hosts can hold them");
         }
         // Each address needs a router id from 1 to 255.
         if self.virtual_addresses.len() > usize::from(u8::MAX) {
-            return Err("virtual-addresses: at most 255".to_owned());
+            bail!("virtual-addresses: at most 255");
         }
         self.check_manager()
     }
 
     /// Checks whether the chosen program can move the virtual addresses.
-    fn check_manager(&self) -> Result<(), String> {
+    fn check_manager(&self) -> Result<()> {
         let has_v6 = self.virtual_addresses.iter().any(|it| it.address.is_ipv6());
         if self.uses_ipvs() {
             let is_v4 = !self.has_v6() && self.members.iter().all(|it| it.address.is_ipv4());
             let by_keepalived = self.address_manager == AddressManager::Keepalived;
             if self.virtual_addresses.is_empty() || !by_keepalived || !is_v4 {
-                return Err(
-                    "balancers: ipvs needs IPv4, and virtual-addresses that keepalived moves"
-                        .to_owned(),
-                );
+                bail!("balancers: ipvs needs IPv4, and virtual-addresses that keepalived moves");
             }
             if self.virtual_addresses.iter().any(|it| it.strict) {
-                return Err("virtual-addresses: with ipvs, none can be strict".to_owned());
+                bail!("virtual-addresses: with ipvs, none can be strict");
             }
         }
         match self.address_manager {
             AddressManager::Bird if self.bgp.as_ref().is_none_or(|bgp| bgp.routers.is_empty()) => {
-                Err("address-manager: bird needs the routers under bgp".to_owned())
+                bail!("address-manager: bird needs the routers under bgp")
             }
             AddressManager::Kvd if has_v6 || self.balancers.is_some() => {
-                Err("address-manager: kvd moves only IPv4 addresses, and only between members"
-                    .to_owned())
+                bail!("address-manager: kvd moves only IPv4 addresses, and only between members")
             }
             AddressManager::Pacemaker if !is_name(&self.name) => {
-                Err(format!("name: {:?} is not a name of letters, digits and -_.", self.name))
+                bail!("name: {:?} is not a name of letters, digits and -_.", self.name)
             }
             _ => Ok(()),
         }
@@ -313,7 +310,7 @@ mod tests {
 
     const MEMBERS: &str = "members: [{name: a, address: 10.0.0.1}, {name: b, address: 10.0.0.2}]\n";
 
-    fn described(more: &str) -> Result<Description, String> {
+    fn described(more: &str) -> Result<Description> {
         Description::parse(&format!("{MEMBERS}{more}"))
     }
 
@@ -333,7 +330,7 @@ mod tests {
 
     #[test]
     fn entrances_need_hosts_and_addresses_of_their_own() {
-        let error = |more: &str| described(more).unwrap_err();
+        let error = |more: &str| described(more).unwrap_err().to_string();
         let balancer =
             |host: &str| error(&format!("balancers: {{program: haproxy, hosts: [{host}]}}"));
         assert!(balancer("").contains("at least one host"));

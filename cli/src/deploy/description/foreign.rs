@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::num::NonZeroU8;
 
+use anyhow::{Result, anyhow};
 use serde::{Deserialize, Deserializer};
 
 use super::{CloudBalancer, Provider, VirtualAddress};
@@ -107,7 +108,7 @@ pub(super) fn control_plane_endpoint(texts: &[String]) -> Option<String> {
 }
 
 /// Reads the settings, or returns `None` if this is not such a file. `endpoint` is the [`control_plane_endpoint`].
-pub(super) fn parse(text: &str, endpoint: Option<&str>) -> Result<Option<Settings>, String> {
+pub(super) fn parse(text: &str, endpoint: Option<&str>) -> Result<Option<Settings>> {
     let is_foreign = |it: &Document| it.kind.is_some() || it.clusters.is_some() || it.all.is_some();
     // `Description::parse` reports the errors of a description.
     let Ok(documents) = serde_saphyr::from_multiple::<Document>(text) else { return Ok(None) };
@@ -141,8 +142,8 @@ pub(super) fn parse(text: &str, endpoint: Option<&str>) -> Result<Option<Setting
 impl Settings {
     /// Takes over an endpoint, such as `https://balancer.example:6443` or `10.0.0.20:6443`. With settings for
     /// keepalived, it is a virtual address.
-    fn enter_at(&mut self, endpoint: &str, keepalived: Option<Keepalived>) -> Result<(), String> {
-        let wrong = |what| format!("{endpoint:?} {what}");
+    fn enter_at(&mut self, endpoint: &str, keepalived: Option<Keepalived>) -> Result<()> {
+        let wrong = |what| anyhow!("{endpoint:?} {what}");
         let authority = endpoint.rsplit_once("://").map_or(endpoint, |(_, rest)| rest);
         let authority = authority.split('/').next().unwrap_or_default();
         let authority: http::uri::Authority =
@@ -231,7 +232,7 @@ mod tests {
         let found = (settings.port, settings.name.as_deref());
         assert_eq!(found, (Some(6443), Some("balancer.example")));
         let wrong = "clusters: [{cluster: {server: 'https://a b'}}]";
-        assert!(parse(wrong, None).unwrap_err().contains("a b"));
+        assert!(parse(wrong, None).unwrap_err().to_string().contains("a b"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! How clients reach a certain member through the balancers.
 
-use serde::Deserialize;
+use anyhow::{Result, bail};
+use serde::{Deserialize, Serialize};
 
 use super::{Description, Member, Program, is_name};
 
@@ -8,7 +9,7 @@ use super::{Description, Member, Program, is_name};
 pub(crate) const GATEWAY: &str = "kvd-gateway";
 
 /// Where a member's name stands in the balancers' address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Mode {
     Path,
@@ -46,13 +47,13 @@ impl Description {
         vec![format!("--high-availability-mode={mode}"), detail]
     }
 
-    pub(super) fn check_mode(&self) -> Result<(), String> {
+    pub(super) fn check_mode(&self) -> Result<()> {
         let (Some(balancers), Some(mode)) = (&self.balancers, self.mode()) else { return Ok(()) };
         if let Some(domain) = self.domain().filter(|domain| !is_name(domain)) {
-            return Err(format!("{domain:?} is not a domain"));
+            bail!("{domain:?} is not a domain");
         }
         let Some(folder) = &self.certificates else {
-            return Err("a mode or a domain needs certificates".to_owned());
+            bail!("a mode or a domain needs certificates");
         };
         let checks_clients = |flag: &String| {
             flag.contains("client-crl-file") || flag.contains("client-cert-allowed")
@@ -69,7 +70,7 @@ impl Description {
             Mode::Subdomain if self.domain().is_none() => "the mode subdomain needs a domain",
             _ => return Ok(()),
         };
-        Err(reason.to_owned())
+        bail!(reason)
     }
 }
 
@@ -77,7 +78,7 @@ impl Description {
 mod tests {
     use super::*;
 
-    fn described(balancers: &str) -> Result<Description, String> {
+    fn described(balancers: &str) -> Result<Description> {
         Description::parse(&format!(
             "members: [{{name: a, address: 10.0.0.1}}]\ncertificates: /pki\nport: 6443\n\
              balancers: {{hosts: [{{name: lb, address: 10.0.0.9}}], {balancers}}}"
@@ -95,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_mode_that_the_program_lacks_is_refused() {
-        let error = |balancers| described(balancers).unwrap_err();
+        let error = |balancers| described(balancers).unwrap_err().to_string();
         assert!(error("program: nginx, mode: path").contains("needs haproxy"));
         assert!(error("program: nginx, mode: subdomain").contains("needs a domain"));
         assert!(error("program: ipvs, domain: kv.example").contains("no names"));

@@ -1,12 +1,13 @@
 //! Refuses text in a description that a generated file cannot hold as text.
 
+use anyhow::{Result, bail};
 use kvd_config::Network;
 
 use super::Description;
 
 impl Description {
     /// Checks the fields that may have any text.
-    pub(super) fn check_text(&self) -> Result<(), String> {
+    pub(super) fn check_text(&self) -> Result<()> {
         let data_dirs = self.members.iter().flat_map(|member| &member.data_dir);
         let data_dirs = data_dirs.chain([&self.data_dir]).map(|folder| ("data-dir", folder));
         let folders = data_dirs.chain(self.certificates.iter().map(|it| ("certificates", it)));
@@ -14,12 +15,12 @@ impl Description {
         let all = folders.chain(others).chain(self.flags.iter().map(|flag| ("flags", flag)));
         for (field, text) in all.chain(self.clients.iter().map(|network| ("clients", network))) {
             if let Some(fault) = fault(field, text) {
-                return Err(format!("{field}: {text:?} {fault}"));
+                bail!("{field}: {text:?} {fault}");
             }
         }
         // The members' own check is not enough, because `flags` can replace their list.
         match self.client_networks().into_iter().find(|it| Network::parse(it).is_none()) {
-            Some(text) => Err(format!("clients: {text:?} is not a network, such as 10.0.0.0/8")),
+            Some(text) => bail!("clients: {text:?} is not a network, such as 10.0.0.0/8"),
             None => Ok(()),
         }
     }

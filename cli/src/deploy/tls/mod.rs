@@ -1,4 +1,4 @@
-//! `tls`: certificates for a cluster without an authority of its own, in the files that kubeadm uses.
+//! `tls`: certificates for a cluster without a CA of its own, in the files that kubeadm uses.
 
 mod inspect;
 mod vault;
@@ -29,25 +29,25 @@ pub(crate) struct Tls {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Make an authority, and certificates for each member and for API servers
+    /// Create a CA, and certificates for each member and for API servers
     Init(Issue),
-    /// Make certificates for members that were added to the description
+    /// Issue certificates for members that were added to the description
     AddMember(Issue),
     /// Replace all certificates; members read changed files without a restart
     Rotate(Rotate),
-    /// Revoke certificates: add them to the list that members check
+    /// Revoke certificates: add them to the revocation list (CRL) that members check
     Revoke(Revoke),
-    /// Show whose certificates are, for which names and how long, in files or of running servers
+    /// Show the subject, names and expiry of certificates, in files or of running servers
     Inspect(inspect::Inspect),
 }
 
 /// Arguments of commands that make certificates.
 #[derive(Args)]
 struct Issue {
-    /// Directory to write to; keep the keys in its folder `ca` secret
+    /// Directory to write to; keep the keys in its subdirectory `ca` secret
     #[arg(long, value_name = "DIR", default_value = ".")]
     output: PathBuf,
-    /// How many days certificates are valid; an authority is valid ten times as long
+    /// How many days certificates are valid; a CA is valid ten times as long
     #[arg(long, value_name = "DAYS", default_value = "365", value_parser = clap::value_parser!(i32).range(1..=36500))]
     days: i32,
     /// Make each member's certificate valid for all names in the balancers' domain; a stolen key then passes for all
@@ -60,7 +60,7 @@ struct Issue {
 
 #[derive(Args)]
 struct Rotate {
-    /// Replace the authority, too. Both are valid until the next `rotate`, so bring the files to all members first
+    /// Replace the CA, too. Both are valid until the next `rotate`, so bring the files to all members first
     #[arg(long)]
     ca: bool,
     /// Replace only the certificates of this member or balancer

@@ -31,7 +31,7 @@ impl Vault {
         let key = output.join(AUTHORITY).join("ca.key");
         if key.exists() {
             return Err(Failure::error(format!(
-                "{}: there is an authority already; `kvctl tls rotate` replaces its certificates",
+                "{}: there is a CA already; `kvctl tls rotate` replaces its certificates",
                 key.display()
             )));
         }
@@ -59,7 +59,7 @@ impl Vault {
     pub(super) fn replace(&mut self, days: i32) -> Result<(), Failure> {
         if self.previous.is_some() {
             return Err(Failure::error(
-                "the authority was replaced before, and the old one is still valid: bring all files to all members, \
+                "the CA was replaced before, and the old one is still valid: bring all files to all members, \
                  then run `kvctl tls rotate` without --ca",
             ));
         }
@@ -79,7 +79,7 @@ impl Vault {
         let own = Certificate::read(&own).map_err(|error| Failure::error(error.to_string()))?;
         match own.first().filter(|own| own.not_after < now()) {
             Some(own) => Err(Failure::error(format!(
-                "the authority expired at {}: replace it with `kvctl tls rotate --ca`",
+                "the CA expired at {}: replace it with `kvctl tls rotate --ca`",
                 date(own.not_after)
             ))),
             None => Ok(()),
