@@ -8,6 +8,7 @@ use crate::auth::{Auth, AuthError, Need, of_command};
 use crate::command::{Actor, AlarmKind, Command, LeaseGrant};
 use crate::ids::{LeaseId, RequestId};
 use crate::limits::LEASE_TTL_SECONDS_MAX;
+use crate::member_id::first_eight_bytes;
 use crate::meter::visited;
 use crate::mutants::{Mutant, active};
 use crate::mvcc::Shared;
@@ -109,7 +110,5 @@ pub(crate) fn owned_id(
     let mut hash = Sha1::new();
     hash.update(id.client.to_be_bytes());
     hash.update(actor.user.as_bytes());
-    let digest = hash.finalize();
-    let client = digest.iter().take(8).fold(0, |all, byte| all << 8 | u64::from(*byte));
-    Ok(RequestId { client, ..id })
+    Ok(RequestId { client: first_eight_bytes(&hash.finalize()), ..id })
 }

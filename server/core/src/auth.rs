@@ -268,15 +268,6 @@ pub fn allows(permissions: &[Permission], need: &Need) -> bool {
 }
 
 impl User {
-    /// A user with this password and these roles.
-    pub(crate) fn new(
-        password: Option<String>,
-        roles: BTreeSet<String>,
-        password_set: u64,
-    ) -> Self {
-        Self { password, roles, password_set }
-    }
-
     /// Whether the user may do everything.
     pub fn is_root(&self) -> bool {
         self.roles.contains(ROOT)

@@ -87,3 +87,8 @@ pub enum DecodeError {
 pub fn counter(what: &'static str, found: u64) -> Result<u64, DecodeError> {
     if found <= COUNTER_MAX { Ok(found) } else { Err(DecodeError::Counter { what, found }) }
 }
+
+#[cfg(test)]
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

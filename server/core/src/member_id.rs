@@ -44,7 +44,8 @@ pub fn founders(
     initial_cluster.values().map(|urls| (founding_member(urls, token), urls.clone())).collect()
 }
 
-fn first_eight_bytes(digest: &[u8]) -> u64 {
+/// The beginning of a hash as a big-endian number.
+pub(crate) fn first_eight_bytes(digest: &[u8]) -> u64 {
     digest.iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte))
 }
 

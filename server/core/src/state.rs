@@ -25,7 +25,7 @@ use crate::limits::{COMPACT_BLOCKS_MAX, LEASE_BYTES};
 use crate::meter::Cost;
 use crate::mvcc::Shared;
 use crate::mvcc::compact::{self, Sweep};
-use crate::outcome::{Applied, Fatal, Hold, Response};
+use crate::outcome::{Applied, Fatal, Response};
 use crate::sessions::SharedSessions;
 use crate::snapshot::Capture;
 use crate::tables::{Rows, Tables};
@@ -132,17 +132,8 @@ impl State {
 
     /// The result of an entry that did this.
     fn result_of(&self, log_id: LogId, done: Done) -> Applied {
-        Applied {
-            log_id,
-            revision: self.revision,
-            repeated: false,
-            outcome: done.outcome,
-            events: done.events,
-            changed: done.changed,
-            leases: done.leases,
-            members_changed: false,
-            hold: Hold::default(),
-        }
+        let Done { outcome, events, changed, leases, .. } = done;
+        Applied { events, changed, leases, ..Applied::new(log_id, self.revision, outcome) }
     }
 
     /// Makes all applied entries visible to readers.

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
-pub use self::pieces::{EncodedKvs, EncodedRange, KvPieces};
 use crate::auth::Auth;
 use crate::checkpoint::Table;
 use crate::codec::{Format, encode_auth};
@@ -22,16 +21,18 @@ use crate::lease::table::{Lease, LeaseInfo, LeaseTerms};
 use crate::limits::ANSWER_OP_BYTES;
 use crate::meter::Meter;
 use crate::mvcc::encoded::Encoded;
-pub use crate::mvcc::hash::{KvHash, record_key};
-pub use crate::mvcc::history::{Access, Run, Sparse};
 use crate::mvcc::range::Count;
 use crate::mvcc::read::Reader;
-pub use crate::mvcc::record::Record;
 use crate::mvcc::{Shared, hash, txn};
-pub use crate::outcome::ReadError;
 use crate::outcome::{Fatal, RangeAnswer, Rejection, TxnAnswer};
 use crate::sessions::{RequestCounts, SharedSessions};
 use crate::tables::{Members, Tables, row_hash};
+
+pub use self::pieces::{EncodedKvs, EncodedRange, KvPieces};
+pub use crate::mvcc::hash::{KvHash, record_key};
+pub use crate::mvcc::history::{Access, Run, Sparse};
+pub use crate::mvcc::record::Record;
+pub use crate::outcome::ReadError;
 
 /// The continuous hashes of the state, equal on all members at the same index. One hash can't both be recomputed from a
 /// stored state and cover all of history, so there are two.

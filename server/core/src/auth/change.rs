@@ -103,7 +103,8 @@ impl Auth {
         if self.users.contains_key(name) {
             return Err(AuthError::UserExists);
         }
-        let user = User::new(password.cloned(), Default::default(), self.revision + 1);
+        let password_set = self.revision + 1;
+        let user = User { password: password.cloned(), password_set, ..User::default() };
         Ok(self.set_user(name, Some(user)))
     }
 

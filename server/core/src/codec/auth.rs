@@ -48,7 +48,7 @@ pub(crate) fn decode_user(input: Bytes) -> Result<User, DecodeError> {
     let mut input = Reader::versioned(input, VERSION)?;
     let password = input.option(Reader::string)?;
     let roles = input.strings()?.into_iter().collect();
-    let user = User::new(password, roles, input.u64()?);
+    let user = User { password, roles, password_set: input.u64()? };
     input.finish()?;
     Ok(user)
 }

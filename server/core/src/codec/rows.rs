@@ -165,10 +165,7 @@ fn marks_crc(id: &[u8], dead: u16) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
+    use crate::codec::hex;
 
     /// Both versions of a lease's row, byte for byte; anything else is refused.
     #[test]

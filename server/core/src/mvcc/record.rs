@@ -173,10 +173,7 @@ fn decode(bytes: &[u8]) -> Result<(Fields, Revision), DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
+    use crate::codec::hex;
 
     #[test]
     fn records_are_the_canonical_wire_form() {

@@ -102,25 +102,12 @@ pub(super) fn decode_index(input: Bytes) -> Result<Index, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::hex;
     use crate::ids::{LogId, Revision};
     use crate::outcome::{Applied, Rejection, Response};
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     fn outcome(outcome: Result<Response, Rejection>) -> Bytes {
-        crate::codec::encode_outcome(&Applied {
-            log_id: LogId::default(),
-            revision: Revision(2),
-            repeated: false,
-            outcome,
-            events: Vec::new(),
-            leases: Vec::new(),
-            changed: Default::default(),
-            members_changed: false,
-            hold: Default::default(),
-        })
+        crate::codec::encode_outcome(&Applied::new(LogId::default(), Revision(2), outcome))
     }
 
     /// Encodes rows byte for byte, and refuses all others.

@@ -50,11 +50,8 @@ fn write_field(bytes: &mut Vec<u8>, tag: u8, kv: &KeyValue) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::hex;
     use crate::ids::{ChangeId, LeaseId, Revision};
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
 
     #[test]
     fn events_are_the_wire_form() {

@@ -14,6 +14,7 @@ use kvd_core::snapshot::proof::Proof;
 use kvd_core::state::{Options, State};
 use kvd_core::view::Access;
 use kvd_etcd_files::{FileError, Plan, SnapshotFile};
+use prost::encoding;
 
 /// Bytes of a value, of which few are kept in memory.
 const VALUE_BYTES: usize = 12 << 20;
@@ -21,24 +22,14 @@ const VALUE_BYTES: usize = 12 << 20;
 /// Bytes of each value in the database.
 const OLD_BYTES: usize = 3_000;
 
-/// A message of protobuf with these fields, in which zeros are left out.
-fn message(numbers: &[(u64, u64)], bytes: &[(u64, &[u8])]) -> Vec<u8> {
+/// A message of protobuf with these fields.
+fn message(numbers: &[(u32, u64)], bytes: &[(u32, &[u8])]) -> Vec<u8> {
     let mut message = Vec::new();
-    let mut varint = |mut value: u64, then: &[u8]| {
-        while value >= 0x80 {
-            message.push((value & 0x7f) as u8 | 0x80);
-            value >>= 7;
-        }
-        message.push((value & 0x7f) as u8);
-        message.extend_from_slice(then);
-    };
     for (field, value) in numbers {
-        varint(field << 3, &[]);
-        varint(*value, &[]);
+        encoding::uint64::encode(*field, value, &mut message);
     }
     for (field, value) in bytes {
-        varint(field << 3 | 2, &[]);
-        varint(value.len() as u64, value);
+        encoding::bytes::encode(*field, &value.to_vec(), &mut message);
     }
     message
 }
