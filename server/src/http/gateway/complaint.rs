@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use prost_reflect::{DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 /// Maximum size and nesting depth of a message that is searched for the error. Beyond them, the error text is the
@@ -11,17 +12,17 @@ use serde_json::value::RawValue;
 const BYTES_MAX: usize = 64 << 10;
 const DEPTH_MAX: usize = 16;
 
-/// The library's error texts, with Go's text for an unexpected character in the same place.
-const PLACES: &[(&str, &str)] = &[
-    ("expected value", "looking for beginning of value"),
-    ("key must be a string", "looking for beginning of object key string"),
-    ("trailing comma", "looking for beginning of object key string"),
-    ("expected `:`", "after object key"),
-    ("expected `,` or `}`", "after object key:value pair"),
-    ("expected `,` or `]`", "after array element"),
-    ("invalid escape", "in string escape code"),
-    ("control character", "in string literal"),
-    ("invalid number", "in numeric literal"),
+/// Go's name for a place in JSON, by a character that may stand there. The first row that fits counts.
+const PLACES: &[(u8, &str)] = &[
+    (b'x', "in string literal"),
+    (b'/', "in string escape code"),
+    (b'A', "in string escape code"),
+    (b'[', "looking for beginning of value"),
+    (b'"', "looking for beginning of object key string"),
+    (b':', "after object key"),
+    (b'}', "after object key:value pair"),
+    (b']', "after array element"),
+    (b'0', "in numeric literal"),
 ];
 
 /// The reason why `json` is not a valid message of this kind.
@@ -31,12 +32,7 @@ pub(super) fn text(kind: &MessageDescriptor, json: &[u8], error: &serde_json::Er
     }
     let said = error.to_string();
     if error.is_syntax() {
-        let place = PLACES.iter().find(|(words, _)| said.starts_with(words));
-        let character = character_at(json, error.line(), error.column());
-        return match (place, character) {
-            (Some((_, place)), Some(found)) => format!("invalid character {found:?} {place}"),
-            _ => said,
-        };
+        return invalid_character(json, error).unwrap_or(said);
     }
     let Ok(json) = std::str::from_utf8(json) else { return said };
     if json.len() > BYTES_MAX {
@@ -62,10 +58,23 @@ pub(super) fn wrong_value(json: &str, field: &FieldDescriptor, value: &str) -> S
     format!("proto: (line {line}:{column}): invalid value for {kind} field {name}: {value}")
 }
 
-fn character_at(json: &[u8], line: usize, column: usize) -> Option<char> {
-    let line = json.split(|byte| *byte == b'\n').nth(line.checked_sub(1)?)?;
-    let rest = std::str::from_utf8(line.get(column.checked_sub(1)?..)?).ok()?;
-    rest.chars().next()
+/// Go's text for the character at which the library stopped. The library has no type for what it expected there, so
+/// this tries which characters it accepts instead.
+fn invalid_character(json: &[u8], error: &serde_json::Error) -> Option<String> {
+    let lines = json.split_inclusive(|byte| *byte == b'\n').take(error.line().checked_sub(1)?);
+    let at = lines.map(<[u8]>::len).sum::<usize>() + error.column().checked_sub(1)?;
+    let (before, rest) = json.split_at_checked(at)?;
+    let accepts = |next: u8| {
+        let parsed = serde_json::from_slice::<IgnoredAny>(&[before, &[next]].concat());
+        parsed.err().is_none_or(|error| error.is_eof())
+    };
+    if accepts(*rest.first()?) {
+        // The text is valid JSON so far, and has reached a limit of the library.
+        return None;
+    }
+    let found = rest.utf8_chunks().next()?.valid().chars().next()?;
+    let (_, place) = PLACES.iter().find(|(next, _)| accepts(*next))?;
+    Some(format!("invalid character {found:?} {place}"))
 }
 
 /// A value that does not fit.

@@ -21,7 +21,7 @@ pub(super) fn read(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Statu
         return Ok(Bytes::new());
     }
     let json = match std::str::from_utf8(json) {
-        Ok(json) => match strict::adapted(kind, json).map_err(Status::invalid_argument)? {
+        Ok(json) => match strict::adapted(kind, json)? {
             Cow::Borrowed(json) => Cow::Borrowed(json.as_bytes()),
             Cow::Owned(json) => Cow::Owned(json.into_bytes()),
         },

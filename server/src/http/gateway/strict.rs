@@ -9,15 +9,16 @@ use std::ops::Range;
 use prost_reflect::{Kind, MessageDescriptor};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
+use tonic::Status;
 
 use super::complaint;
 
 /// Maximum nesting depth that is checked. Each level is parsed again, so a client could make deep nesting expensive.
 const DEPTH_MAX: usize = 32;
 
-/// Rewrites a message so that the library reads it like etcd, or returns an error text. Text that is not a JSON object
+/// Rewrites a message so that the library reads it like etcd, or refuses it. Text that is not a JSON object
 /// is passed on, because the library reports it.
-pub(super) fn adapted<'a>(kind: &MessageDescriptor, json: &'a str) -> Result<Cow<'a, str>, String> {
+pub(super) fn adapted<'a>(kind: &MessageDescriptor, json: &'a str) -> Result<Cow<'a, str>, Status> {
     let Ok(message) = serde_json::from_str::<&RawValue>(json) else { return Ok(json.into()) };
     let mut walk = Walk { json, numbers: Vec::new() };
     walk.message(kind, message, 0)?;
@@ -47,7 +48,7 @@ impl<'a> Walk<'a> {
         kind: &MessageDescriptor,
         message: &'a RawValue,
         depth: usize,
-    ) -> Result<(), String> {
+    ) -> Result<(), Status> {
         let Ok(Fields(fields)) = serde_json::from_str(message.get()) else { return Ok(()) };
         let mut seen = BTreeSet::new();
         for (name, value) in fields {
@@ -68,8 +69,13 @@ impl<'a> Walk<'a> {
                         self.message(&kind, value, depth + 1)?;
                     }
                     Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64 => {
-                        self.number(value)
-                            .map_err(|()| complaint::wrong_value(self.json, &field, value.get()))?;
+                        self.number(value).map_err(|()| {
+                            Status::invalid_argument(complaint::wrong_value(
+                                self.json,
+                                &field,
+                                value.get(),
+                            ))
+                        })?;
                     }
                     Kind::Enum(_) => self.enumerated(value),
                     _ => {}
@@ -120,12 +126,12 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// etcd's error text, with the position of the second occurrence.
-    fn stands_twice(&self, name: &str, value: &'a RawValue) -> String {
+    /// etcd's error, with the position of the second occurrence.
+    fn stands_twice(&self, name: &str, value: &'a RawValue) -> Status {
         let before = value.get().as_ptr().addr() - self.json.as_ptr().addr();
         let named = self.json[..before].rfind(&format!("\"{name}\"")).unwrap_or(before);
         let (line, column) = complaint::position(self.json, &self.json[named..]);
-        format!("proto: (line {line}:{column}): duplicate field {name:?}")
+        Status::invalid_argument(format!("proto: (line {line}:{column}): duplicate field {name:?}"))
     }
 }
 

@@ -138,3 +138,24 @@ fn every_route_is_a_call() {
     }
     assert_eq!(ROUTES.len(), 51);
 }
+
+#[test]
+fn a_syntax_error_names_its_character_and_its_place() {
+    let kind = targets()["kv/txn"].method.input();
+    let text = |json: &str| json::read(&kind, json.as_bytes()).unwrap_err().message().to_owned();
+    for (json, expected) in [
+        ("nonsense", None),
+        ("{\n 'a':1}", Some("'\\'' looking for beginning of object key string")),
+        (r#"{"a":1,}"#, Some("'}' looking for beginning of object key string")),
+        (r#"{"a"}"#, Some("'}' after object key")),
+        (r#"{"a":ä}"#, Some("'ä' looking for beginning of value")),
+        (r#"{"a":1 "b":2}"#, Some("'\"' after object key:value pair")),
+        (r#"{"a":[1 2]}"#, Some("'2' after array element")),
+        (r#"{"a":-x}"#, Some("'x' in numeric literal")),
+        (r#"{"\q":1}"#, Some("'q' in string escape code")),
+        (r#"{"\u123g":1}"#, Some("'g' in string escape code")),
+        ("{\"\t\":1}", Some("'\\t' in string literal")),
+    ] {
+        assert_eq!(text(json).strip_prefix("invalid character "), expected, "{json}");
+    }
+}
