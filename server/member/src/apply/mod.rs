@@ -121,6 +121,20 @@ pub(crate) struct Followers {
     pub(crate) budgets: Arc<Budgets>,
 }
 
+#[cfg(test)]
+impl Followers {
+    /// Followers that sample every fourth index.
+    pub(crate) fn for_tests() -> Self {
+        Self {
+            leases: LeaseClock::new(Duration::from_secs(1)),
+            samples: Samples::new(4),
+            meters: kvd_telemetry::metrics::Meters::default().apply,
+            traces: Traces::default(),
+            budgets: Budgets::for_tests(),
+        }
+    }
+}
+
 /// Where the applier sends what must become durable, with the generation of the state: if that state is replaced
 /// meanwhile, the answer is ignored.
 pub(crate) type SendCheckpoint = Box<dyn FnMut(u64, Checkpoint) + Send>;

@@ -43,7 +43,7 @@ impl ViewAndWaiters {
 }
 
 impl Published {
-    pub(super) fn new(view: View) -> Self {
+    pub(crate) fn new(view: View) -> Self {
         Self {
             inner: Arc::new(Mutex::new(ViewAndWaiters {
                 view,

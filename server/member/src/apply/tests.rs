@@ -34,17 +34,9 @@ fn scene(entries_max: u64) -> Scene {
     let (reason, reasons) = std::sync::mpsc::channel();
     let send = Box::new(move |generation, cut| checkpoint.send((generation, cut)).unwrap());
     let fatal = Box::new(move |error| reason.send(error).unwrap());
-    let leases = LeaseClock::new(Duration::from_secs(1));
     let store = Arc::new(MemStore::new());
     let state = State::open(Arc::clone(&store) as _, Options::DEFAULT).unwrap();
-    let meters = kvd_telemetry::metrics::Meters::default().apply;
-    let followers = Followers {
-        leases,
-        samples: Samples::new(4),
-        meters,
-        traces: Traces::default(),
-        budgets: Budgets::for_tests(),
-    };
+    let followers = Followers::for_tests();
     let applier =
         Applier::start(Threads::Os, state, send, Rhythm::alone(entries_max), fatal, followers)
             .unwrap();

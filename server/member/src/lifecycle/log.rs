@@ -115,7 +115,6 @@ pub(super) async fn durably(change: impl FnOnce(OnDurable)) -> Result<(), StartE
 mod tests {
     use bytes::Bytes;
     use kvd_core::ids::Term;
-    use kvd_storage::fs::SimDisk;
     use kvd_storage::log::{self, LogEntry};
 
     use super::*;
@@ -126,15 +125,7 @@ mod tests {
 
     /// A log of entries 1 to 3 of term 5.
     fn three_entries() -> RaftLog {
-        let options = log::Options {
-            segment_bytes: 64 << 10,
-            spares: 1,
-            tail_bytes: 1 << 20,
-            frame_bytes_max: 32 << 10,
-            nonce: Box::new(|| 7),
-        };
-        let disk = Arc::new(SimDisk::new());
-        let (log, flusher) = RaftLog::open(disk, Path::new("wal"), options).unwrap();
+        let (log, flusher) = log_lane::open_for_tests();
         log::spawn(flusher, |error| panic!("{error}")).unwrap();
         let entries =
             (1..=3).map(|index| LogEntry { log_id: id(5, index), payload: Bytes::new() }).collect();

@@ -283,16 +283,12 @@ fn on_durable(done: oneshot::Sender<io::Result<()>>) -> kvd_storage::log::OnDura
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-    use std::sync::Arc;
-
     use bytes::Bytes;
     use futures_util::StreamExt as _;
     use kvd_core::ids::{MemberId, Term};
-    use kvd_storage::fs::SimDisk;
 
     use super::*;
-    use crate::threads::Threads;
+    use crate::threads::{Threads, log_lane};
 
     fn id(index: u64) -> LogId {
         LogId { term: Term(1), node: MemberId(1), index: Index(index) }
@@ -300,15 +296,7 @@ mod tests {
 
     /// A log of entries 1 to 3, which openraft counts from 0.
     fn three_entries() -> (RaftLog, LogStore) {
-        let options = kvd_storage::log::Options {
-            segment_bytes: 64 << 10,
-            spares: 1,
-            tail_bytes: 1 << 20,
-            frame_bytes_max: 32 << 10,
-            nonce: Box::new(|| 7),
-        };
-        let disk = Arc::new(SimDisk::new());
-        let (log, flusher) = RaftLog::open(disk, Path::new("wal"), options).unwrap();
+        let (log, flusher) = log_lane::open_for_tests();
         kvd_storage::log::spawn(flusher, |error| panic!("{error}")).unwrap();
         let entry = |index| LogEntry { log_id: id(index), payload: Bytes::new() };
         log.append((1..=3).map(entry).collect(), Box::new(|result| result.unwrap()));

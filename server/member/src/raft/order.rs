@@ -86,3 +86,45 @@ impl Order {
 fn index(entry: Option<LogId>) -> Index {
     entry.unwrap_or_default().index
 }
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::sync::Arc;
+
+    use kvd_core::checkpoint::mem::MemStore;
+    use kvd_core::command::Entry;
+    use kvd_core::ids::{MemberId, Term};
+    use kvd_core::state::{Options, State};
+    use kvd_storage::log::LogEntry;
+
+    use super::*;
+    use crate::threads::log_lane;
+
+    fn id(index: u64) -> LogId {
+        LogId { term: Term(1), node: MemberId(1), index: Index(index) }
+    }
+
+    fn panics(step: impl FnOnce()) -> bool {
+        catch_unwind(AssertUnwindSafe(step)).is_err()
+    }
+
+    #[test]
+    fn the_log_loses_only_what_is_checkpointed_or_not_committed() {
+        let (log, _flusher) = log_lane::open_for_tests();
+        let entries = (1..=9).map(|at| LogEntry { log_id: id(at), payload: Default::default() });
+        log.append(entries.collect(), Box::new(drop));
+        let mut state = State::open(Arc::new(MemStore::new()), Options::DEFAULT).unwrap();
+        state.apply(&Entry { log_id: id(3), proposal: None, membership: None }, false).unwrap();
+        let published = Published::new(state.publish());
+        let mut order = Order::new(log, Checkpoints::new(Some(state.checkpoint().meta)), published);
+
+        assert!(panics(|| order.truncate(Some(id(2)))), "applied before this start");
+        order.commit(Some(id(6)));
+        assert!(panics(|| order.commit(Some(id(5)))));
+        order.truncate(Some(id(6)));
+        assert!(panics(|| order.truncate(Some(id(5)))));
+        order.purge(id(3));
+        assert!(panics(|| order.purge(id(4))));
+    }
+}

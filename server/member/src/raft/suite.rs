@@ -1,12 +1,10 @@
 //! Runs openraft's own test suite over kvd's log and state machine: real formats, a simulated disk, stores in memory.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use kvd_core::ids::{Index, LogId, Term};
 use kvd_core::state::{Options as StateOptions, State};
-use kvd_storage::fs::SimDisk;
-use kvd_storage::log::{self, RaftLog};
+use kvd_storage::log;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tokio::sync::mpsc;
@@ -16,32 +14,18 @@ use super::log_store::LogStore;
 use super::snapshot::Installer;
 use super::state_machine::StateMachine;
 use super::types::TypeConfig;
-use crate::apply::lease_clock::LeaseClock;
-use crate::apply::state_samples::Samples;
 use crate::apply::{Applier, Followers, Rhythm};
 use crate::fatal::FatalSignal;
 use crate::stores::Stores;
 use crate::stores::mem::MemStores;
 use crate::threads::checkpoint_lane::CheckpointLane;
-use crate::threads::{ReaderPool, Threads};
+use crate::threads::{ReaderPool, Threads, log_lane};
 
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
     async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError<TypeConfig>> {
-        let mut nonce = 0;
-        let options = log::Options {
-            segment_bytes: 64 << 10,
-            spares: 1,
-            tail_bytes: 1 << 20,
-            frame_bytes_max: 32 << 10,
-            nonce: Box::new(move || {
-                nonce += 1;
-                nonce
-            }),
-        };
-        let disk = Arc::new(SimDisk::new());
-        let (log, flusher) = RaftLog::open(disk, Path::new("wal"), options).unwrap();
+        let (log, flusher) = log_lane::open_for_tests();
         log::spawn(flusher, |error| panic!("{error}")).unwrap();
         let stores: Arc<dyn Stores> = Arc::new(MemStores::new());
         let readers = ReaderPool::start(Threads::Os).unwrap();
@@ -58,16 +42,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let send = lane.clone();
         let send = Box::new(move |generation, checkpoint| send.send(generation, checkpoint));
         let fatal = Box::new(|reason| panic!("{reason}"));
-        let leases = LeaseClock::new(std::time::Duration::from_secs(1));
-        let samples = Samples::new(u64::MAX);
-        let meters = kvd_telemetry::metrics::Meters::default();
-        let followers = Followers {
-            leases,
-            samples,
-            meters: meters.apply,
-            traces: Default::default(),
-            budgets: crate::budget::Budgets::for_tests(),
-        };
+        let followers = Followers::for_tests();
         let applier =
             Applier::start(Threads::Os, state, send, Rhythm::alone(u64::MAX), fatal, followers)
                 .unwrap();

@@ -42,6 +42,23 @@ pub(crate) fn open(
     RaftLog::open(Arc::clone(disk), folder, options)
 }
 
+/// An empty log with small segments on a simulated disk.
+#[cfg(test)]
+pub(crate) fn open_for_tests() -> (RaftLog, Flusher) {
+    let mut nonce = 0;
+    let options = Options {
+        segment_bytes: 64 << 10,
+        spares: 1,
+        tail_bytes: 1 << 20,
+        frame_bytes_max: 32 << 10,
+        nonce: Box::new(move || {
+            nonce += 1;
+            nonce
+        }),
+    };
+    RaftLog::open(Arc::new(kvd_storage::fs::SimDisk::new()), Path::new("wal"), options).unwrap()
+}
+
 /// Starts the flusher; `fatal` is told why it stopped.
 pub(crate) fn start(
     threads: Threads,

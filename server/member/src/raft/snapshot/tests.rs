@@ -1,22 +1,18 @@
 //! Checks that the installation of a snapshot waits for the steps before it.
 
-use std::path::Path;
-
 use kvd_core::checkpoint::CheckpointStore;
 use kvd_core::codec::Format;
 use kvd_core::command::{Entry, Membership};
 use kvd_core::ids::{Index, MemberId, Term};
-use kvd_storage::fs::SimDisk;
-use kvd_storage::log::{Flusher, LogEntry, Options as LogOptions, Step};
+use kvd_storage::log::{LogEntry, Step};
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::apply::Rhythm;
-use crate::apply::lease_clock::LeaseClock;
+use crate::apply::{Followers, Rhythm};
 use crate::fatal::FatalSignal;
 use crate::stores::Renewal;
 use crate::stores::mem::MemStores;
-use crate::threads::Threads;
+use crate::threads::{Threads, log_lane};
 
 fn id(term: u64, index: u64) -> LogId {
     LogId { term: Term(term), node: MemberId(1), index: Index(index) }
@@ -85,7 +81,7 @@ async fn a_turn_lasts_as_long_as_its_thread_works() {
     let (begun, mut begins) = mpsc::channel(1);
     let (go_on, told) = std::sync::mpsc::channel();
     let stores = Busy { begun, go_on: std::sync::Mutex::new(told), stores: MemStores::new() };
-    let (log, _flusher) = open_log();
+    let (log, _flusher) = log_lane::open_for_tests();
     let readers = ReaderPool::start(Threads::Os).unwrap();
     let installer = Installer::new(Arc::new(stores), log, readers, Options::DEFAULT);
     let turns = installer.turns();
@@ -100,22 +96,11 @@ async fn a_turn_lasts_as_long_as_its_thread_works() {
     drop(turns.take().await);
 }
 
-fn open_log() -> (RaftLog, Flusher) {
-    let options = LogOptions {
-        segment_bytes: 64 << 10,
-        spares: 1,
-        tail_bytes: 1 << 20,
-        frame_bytes_max: 32 << 10,
-        nonce: Box::new(|| 7),
-    };
-    RaftLog::open(Arc::new(SimDisk::new()), Path::new("wal"), options).unwrap()
-}
-
 /// The leader's truncation of this member's log is still on its way to the disk. If the received state became live
 /// before it, a power cut would leave a log whose end contradicts the state, and openraft would refuse it.
 #[tokio::test]
 async fn a_received_state_is_not_live_before_the_log_is_durable() {
-    let (log, mut flusher) = open_log();
+    let (log, mut flusher) = log_lane::open_for_tests();
     let entries = |term, indexes: std::ops::RangeInclusive<u64>| {
         indexes.map(|index| LogEntry { log_id: id(term, index), payload: Bytes::new() }).collect()
     };
@@ -130,18 +115,9 @@ async fn a_received_state_is_not_live_before_the_log_is_durable() {
     let room = Arc::new(|_bytes| true);
     let lane = CheckpointLane::new(threads, Arc::new(|| None), room, durable, FatalSignal::new());
     lane.replace(stores.live()).unwrap();
-    let leases = LeaseClock::new(Duration::from_secs(1));
     let send = Box::new(|_generation, _checkpoint| {});
     let fatal = Box::new(|reason| panic!("{reason}"));
-    let samples = crate::apply::state_samples::Samples::new(1024);
-    let meters = kvd_telemetry::metrics::Meters::default().apply;
-    let followers = crate::apply::Followers {
-        leases,
-        samples,
-        meters,
-        traces: Default::default(),
-        budgets: crate::budget::Budgets::for_tests(),
-    };
+    let followers = Followers::for_tests();
     let applier =
         Applier::start(threads, open(&stores), send, Rhythm::alone(u64::MAX), fatal, followers)
             .unwrap();

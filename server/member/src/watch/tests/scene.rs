@@ -13,8 +13,6 @@ use kvd_core::state::{Options, State};
 use kvd_telemetry::metrics::Meters;
 
 use super::super::*;
-use crate::apply::lease_clock::LeaseClock;
-use crate::apply::state_samples::Samples;
 use crate::apply::{Applier, Followers, Rhythm};
 use crate::threads::Threads;
 
@@ -44,16 +42,9 @@ impl Scene {
         // Only one checkpoint is under way at a time.
         let (checkpoint, mut checkpoints) = tokio::sync::mpsc::channel(1);
         let send = Box::new(move |generation, cut| drop(checkpoint.try_send((generation, cut))));
-        let leases = LeaseClock::new(std::time::Duration::from_secs(1));
-        let (threads, samples) = (Threads::Simulated, Samples::new(u64::MAX));
+        let threads = Threads::Simulated;
         let meters = Meters::default();
-        let followers = Followers {
-            leases,
-            samples,
-            meters: meters.apply,
-            traces: Default::default(),
-            budgets: Budgets::for_tests(),
-        };
+        let followers = Followers::for_tests();
         let applier =
             Applier::start(threads, state, send, Rhythm::alone(u64::MAX), fatal, followers)
                 .unwrap();
