@@ -162,6 +162,16 @@ impl Starting {
                 }
             }
         };
+        self.run(electable_from, founds, went_on_alone).await
+    }
+
+    /// Hands the parts over to the node.
+    async fn run(
+        self,
+        electable_from: LogId,
+        founds: bool,
+        went_on_alone: bool,
+    ) -> Result<Arc<Node>, StartError> {
         let purged = self.log.state().purged.unwrap_or_default();
         assert!(
             self.state.applied().index >= purged.index,

@@ -239,7 +239,7 @@ fn after_the_lock(case: &mut Case) -> Plan {
             Plan::RetryOwnState => {
                 facts.search.as_mut().unwrap().tried_own = true;
                 if case.is(OwnStateOpens, OwnStateUnusable) {
-                    facts.state = state(APPLIED, true);
+                    facts.state = pick_state(case, true);
                 }
             }
             Plan::Fetch { .. } => {
@@ -249,7 +249,7 @@ fn after_the_lock(case: &mut Case) -> Plan {
                 } else if case.is(FetchSaysRemoved, FetchSucceeds) {
                     search.is_removed = true;
                 } else {
-                    facts.state = state(APPLIED, true);
+                    facts.state = pick_state(case, true);
                 }
             }
             Plan::DropLog => facts.log_fits = Some(true),
@@ -325,8 +325,10 @@ fn settle_ids(step: Identify, case: &mut Case, facts: &mut Facts) {
     }
 }
 
-fn state(applied: u64, is_replacement: bool) -> StateFacts {
-    StateFacts { applied: entry(applied), is_replacement, ..StateFacts::default() }
+fn pick_state(case: &mut Case, is_replacement: bool) -> StateFacts {
+    let is_own = case.is(OwnState, ReceivedState);
+    let has_removal = case.is(StateSaysRemoved, StateSaysNothing);
+    StateFacts { applied: entry(APPLIED), is_own, has_removal, is_replacement }
 }
 
 fn open(case: &mut Case, facts: &mut Facts) {
@@ -338,9 +340,7 @@ fn open(case: &mut Case, facts: &mut Facts) {
     let log = case.pick(logs);
     let store = case.pick(if case.has(Diverged) { &[NoState] } else { stores });
     if store == HasState {
-        facts.state = state(APPLIED, false);
-        facts.state.is_own = case.is(OwnState, ReceivedState);
-        facts.state.has_removal = case.is(StateSaysRemoved, StateSaysNothing);
+        facts.state = pick_state(case, false);
     }
     facts.opened = Some(Opened {
         last: (log != EmptyLog).then(|| entry(LAST)),
