@@ -49,7 +49,7 @@ impl Machine {
         let shutdown = Shutdown::new();
         let mut asked = self.state().asked_to_stop.subscribe();
         let served = async {
-            let node = match self.start(&fatal, &shutdown).await {
+            let node = match Box::pin(self.start(&fatal, &shutdown)).await {
                 Ok(node) => node,
                 Err(reason) => return Stop::Refused(reason),
             };
