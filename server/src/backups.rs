@@ -11,7 +11,7 @@ use kvd_core::command::Entry;
 use kvd_core::ids::{ClusterId, Index};
 use kvd_core::view::View;
 use kvd_member::node::Node;
-use kvd_member::request::{Backup, Journal};
+use kvd_member::request::Backup;
 use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::give_way;
 use kvd_telemetry::metrics::BackupMeters;
@@ -89,7 +89,7 @@ impl Member for Source {
     }
 
     fn went_on_alone(&self) -> bool {
-        self.node.went_on_alone
+        self.node.journal().went_on_alone()
     }
 
     fn leads(&self) -> bool {
@@ -97,7 +97,7 @@ impl Member for Source {
     }
 
     fn view(&self) -> View {
-        Journal(&self.node).view()
+        self.node.journal().view()
     }
 
     #[expect(clippy::disallowed_methods, reason = "backups are found by the time of day")]
@@ -106,11 +106,11 @@ impl Member for Source {
     }
 
     async fn applied(&self, index: Index) {
-        Journal(&self.node).applied(index).await;
+        self.node.journal().applied(index).await;
     }
 
     async fn confirm(&self) -> bool {
-        Journal(&self.node).confirm().await
+        self.node.journal().confirm().await
     }
 
     async fn entries_after(&self, index: Index) -> io::Result<Option<Vec<Entry>>> {
@@ -118,15 +118,15 @@ impl Member for Source {
         if self.node.fence().is_raised() {
             return Err(io::Error::other("the state of this member differs from the quorum's"));
         }
-        Journal(&self.node).entries_after(index).await
+        self.node.journal().entries_after(index).await
     }
 
     fn keep_log_after(&self, index: Index) {
-        Journal(&self.node).keep_after(index);
+        self.node.journal().keep_after(index);
     }
 
     async fn snapshot(&self) -> anyhow::Result<(StateId, Content)> {
-        let Backup { at, revision, hash, parts } = self.node.own_backup().await?;
+        let Backup { at, revision, hash, parts } = self.node.maintenance().own_backup().await?;
         let content = ReceiverStream::new(parts).map_ok(|part| part.bytes).err_into();
         Ok((StateId { index: at.index, term: at.term, revision, hash }, content.boxed_local()))
     }

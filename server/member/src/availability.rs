@@ -1,18 +1,20 @@
-//! Notices if this process was frozen. Meanwhile the other members may have gone on without it: an operator may have
-//! taken it for lost, and made a new cluster from another member with `--force-new-cluster`. So this member answers no
-//! client until it has asked the other members.
+//! Whether this member may serve clients: it is ready, its state is right, and it still belongs to its cluster.
+//!
+//! A process that was frozen cannot be sure of the last. The other members may have gone on without it: an operator may
+//! have taken it for lost, and made a new cluster from another member with `--force-new-cluster`. So such a member
+//! answers no client until it has asked the others.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
+use crate::Caller;
+use crate::error::Unavailable;
+use crate::fence::Fence;
 use crate::limits::LOST_AFTER;
-use crate::node::Node;
 use crate::shutdown::Shutdown;
-use crate::tasks::removal;
 
 /// If the process did not run for longer than this, it was frozen.
 const STANDSTILL: Duration = Duration::from_secs(1);
@@ -23,7 +25,70 @@ const _: () = assert!(
 );
 
 /// How often a running process records that it runs.
-const LOOK: Duration = Duration::from_millis(100);
+pub(crate) const PULSE: Duration = Duration::from_millis(100);
+
+/// The conditions for serving clients. Tasks change them, and requests check them.
+pub(crate) struct Availability {
+    fence: Fence,
+    presence: Presence,
+    ready: watch::Sender<bool>,
+    removed: Shutdown,
+}
+
+impl Availability {
+    /// The availability of a member that is not ready yet.
+    pub(crate) fn new(fence: Fence) -> Self {
+        let ready = watch::Sender::new(false);
+        Self { fence, presence: Presence::new(), ready, removed: Shutdown::new() }
+    }
+
+    pub(crate) fn fence(&self) -> &Fence {
+        &self.fence
+    }
+
+    pub(crate) fn presence(&self) -> &Presence {
+        &self.presence
+    }
+
+    /// Whether this member finished recovery, has the quorum's state and is not stopping.
+    pub(crate) fn is_ready(&self) -> bool {
+        *self.ready.borrow() && !self.fence.is_raised()
+    }
+
+    pub(crate) fn readiness(&self) -> watch::Receiver<bool> {
+        self.ready.subscribe()
+    }
+
+    pub(crate) fn set_ready(&self, ready: bool) {
+        self.ready.send_replace(ready);
+    }
+
+    /// Returns once this member knows that it was removed from the cluster.
+    pub(crate) async fn removed(&self) {
+        self.removed.begun().await;
+    }
+
+    pub(crate) fn note_removed(&self) {
+        self.removed.begin();
+    }
+
+    /// Whether this member may begin a request of this caller.
+    pub(crate) fn check(&self, caller: &Caller) -> Result<(), Unavailable> {
+        if caller.has_gone() {
+            return Err(Unavailable::DeadlineExceeded);
+        }
+        self.fence.check()
+    }
+
+    /// Returns once this member is sure that it still belongs to its cluster: at once, unless the process was frozen.
+    pub(crate) async fn belongs(&self) -> Result<(), Unavailable> {
+        tokio::select! {
+            biased;
+            () = self.presence.certain() => Ok(()),
+            () = self.removed() => Err(Unavailable::Stopped),
+        }
+    }
+}
 
 /// Records when this process last ran.
 pub(crate) struct Presence {
@@ -34,53 +99,34 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    pub(crate) fn new() -> Self {
+    fn new() -> Self {
         Self { since: Instant::now(), ran_at: AtomicU64::new(0), returned: Notify::new() }
     }
 
-    fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn is_certain(&self) -> bool {
+    /// Whether the process has run without a long pause.
+    pub(crate) fn is_certain(&self) -> bool {
         let absent = self.now().saturating_sub(self.ran_at.load(Ordering::Relaxed));
         u128::from(absent) <= STANDSTILL.as_millis()
     }
 
-    fn confirm(&self, at: u64) {
+    /// Records that the member belonged to its cluster at this time.
+    pub(crate) fn confirm(&self, at: u64) {
         self.ran_at.store(at, Ordering::Relaxed);
         self.returned.notify_waiters();
     }
 
     /// Returns at once, unless the process was frozen. Then it returns once this member knows that it still belongs to
     /// its cluster.
-    pub(crate) async fn certain(&self) {
+    async fn certain(&self) {
         while !self.is_certain() {
             let returned = self.returned.notified();
             if !self.is_certain() {
                 returned.await;
             }
-        }
-    }
-}
-
-/// Records that the process runs, and asks the other members after it was frozen.
-pub(crate) async fn keep(node: Arc<Node>, shutdown: Shutdown) {
-    let presence = &node.presence;
-    loop {
-        tokio::select! {
-            () = sleep(LOOK) => {}
-            () = shutdown.begun() => return presence.confirm(u64::MAX),
-        }
-        if !presence.is_certain() {
-            tracing::warn!(
-                "this process stood still; asking the other members whether this one was removed"
-            );
-            let members = node.view().membership().1.nodes.clone();
-            removal::ask(&node, &members).await;
-        }
-        if !node.proposer.peers.is_removed() {
-            presence.confirm(presence.now());
         }
     }
 }
@@ -95,8 +141,8 @@ mod tests {
         presence.certain().await;
         tokio::time::advance(STANDSTILL).await;
         presence.certain().await;
-        tokio::time::advance(LOOK).await;
-        let waited = tokio::time::timeout(LOOK, presence.certain()).await;
+        tokio::time::advance(PULSE).await;
+        let waited = tokio::time::timeout(PULSE, presence.certain()).await;
         assert!(waited.is_err(), "the other members were not asked yet");
         let (_, ()) = tokio::join!(presence.certain(), async { presence.confirm(presence.now()) });
         presence.confirm(u64::MAX);

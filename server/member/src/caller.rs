@@ -57,8 +57,9 @@ impl User {
     }
 }
 
-/// Comes with every request into the member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Comes with every request into the member. Only [`crate::request::Door::enter`] makes one for a client, so it proves
+/// that the call has passed the door.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// The user that makes the request.
     pub user: User,
@@ -72,6 +73,8 @@ pub struct Caller {
     pub trace: Option<Trace>,
     /// When the client stops waiting.
     pub deadline: Option<Instant>,
+    /// Whether the door would have let the call into a learner.
+    pub(crate) may_be_at_learner: bool,
 }
 
 impl Caller {
@@ -83,6 +86,7 @@ impl Caller {
         request_id: None,
         trace: None,
         deadline: None,
+        may_be_at_learner: false,
     };
 
     /// Whether the client has stopped waiting.

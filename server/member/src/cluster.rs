@@ -1,90 +1,102 @@
-//! Keeps new kinds of entries out of the log until all members know them: a member that cannot decode an entry stops.
+//! The cluster as this member knows it: the leader, the members, and their versions.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvd_core::auth::Auth;
 use kvd_core::ids::MemberId;
 use kvd_core::view::View;
 
-use crate::error::{RequestError, Unavailable};
-use crate::node::Node;
-use crate::peer::identity::AUTH_SINCE;
-use crate::shutdown::Shutdown;
+use crate::apply::Published;
+use crate::peer::pool::Peers;
+use crate::raft::Raft;
 
-/// How long the other members have to answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the other members have to tell their versions.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time between two rounds of questions. A member that starts tells its version without being asked.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// Asks the other members for their versions, until this member stops.
-pub(crate) async fn follow(node: Arc<Node>, shutdown: Shutdown) {
-    loop {
-        let round = async {
-            node.ask_versions().await;
-            tokio::time::sleep(INTERVAL).await;
-        };
-        tokio::select! {
-            () = round => {}
-            () = shutdown.begun() => return,
-        }
-    }
+/// The three sources of knowledge about the cluster. It has no state of its own; clones share the sources.
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    pub(crate) raft: Raft,
+    pub(crate) peers: Peers,
+    pub(crate) published: Published,
 }
 
-impl Node {
-    /// Whether all members were last heard with at least this minor version of the protocol. A member that has never
-    /// started counts only if it was heard.
-    pub(crate) fn members_know(&self, minor: u32) -> bool {
-        let view = self.view();
-        let (members, own) = (&view.membership().1.nodes, self.own.member_id);
-        let knows = |id: &MemberId| match self.proposer.peers.version_of(*id) {
-            Some(heard) => heard >= minor,
-            None => *id == own || !has_started(&view, *id),
-        };
-        // A member that joins does not know the others before it has their state.
-        members.contains_key(&own) && members.keys().all(knows)
+impl Cluster {
+    pub(crate) fn own_id(&self) -> MemberId {
+        self.raft.own_id()
     }
 
-    /// Refuses unless all members know users and roles. Once there are some, every member does.
-    pub(crate) async fn ensure_auth_is_known(&self) -> Result<(), RequestError> {
+    /// The state that this member has applied.
+    pub(crate) fn view(&self) -> View {
+        self.published.view()
+    }
+
+    /// The leader, if this member heard from it within an election timeout.
+    pub(crate) fn leader(&self) -> Option<MemberId> {
+        self.raft.leader().map(|leadership| leadership.leader)
+    }
+
+    /// Whether this member leads.
+    pub(crate) fn leads(&self) -> bool {
+        self.raft.own_leadership().is_some()
+    }
+
+    /// Whether this member has no vote and is not about to get one.
+    pub(crate) fn is_learner(&self) -> bool {
+        self.view().members().present.get(&self.own_id()).is_some_and(|own| own.is_learner)
+    }
+
+    /// A member's name; empty until the member has published it.
+    pub(crate) fn name_of(&self, member: MemberId) -> String {
         let view = self.view();
-        if **view.auth() != Auth::default() {
-            return Ok(());
+        view.members().present.get(&member).map(|member| member.name.clone()).unwrap_or_default()
+    }
+
+    /// If this member leads, it hands leadership to the voter with the most of the log.
+    pub(crate) async fn resign(&self) {
+        if !self.leads() {
+            return;
         }
-        for (member, version) in self.ask_versions().await {
-            let name = self.name_of(member);
-            match version {
-                Some(version) if version >= AUTH_SINCE => {}
-                Some(_) => {
-                    tracing::warn!(%member, name, "this member is too old to know users and roles");
-                    return Err(Unavailable::NotCapable.into());
-                }
-                // It will get the users with its first state.
-                None if !has_started(&view, member) => {}
-                None => {
-                    tracing::warn!(%member, name, "this member does not say whether it knows users and roles");
-                    return Err(Unavailable::MemberSilent.into());
-                }
+        let Some(target) = self.raft.transfer_targets().into_iter().next() else { return };
+        match self.raft.hand_over(target).await {
+            Ok(leader) => {
+                tracing::info!(%leader, name = self.name_of(leader), "leadership handed over")
+            }
+            Err(error) => {
+                let name = self.name_of(target);
+                tracing::warn!(%error, %target, name, "leadership was not handed over");
             }
         }
-        Ok(())
+    }
+
+    /// Whether all members were last heard with at least this minor version of the protocol. A member that has never
+    /// started counts only if it was heard.
+    ///
+    /// A new kind of entry stays out of the log until then, because a member that cannot decode an entry stops.
+    pub(crate) fn members_know(&self, minor: u32) -> bool {
+        let view = self.view();
+        let members = &view.membership().1.nodes;
+        let knows = |id: &MemberId| match self.peers.version_of(*id) {
+            Some(heard) => heard >= minor,
+            None => *id == self.own_id() || !has_started(&view, *id),
+        };
+        // A member that joins does not know the others before it has their state.
+        members.contains_key(&self.own_id()) && members.keys().all(knows)
     }
 
     /// The minor versions of the other members; `None` for a member that does not answer.
     pub(crate) async fn ask_versions(&self) -> BTreeMap<MemberId, Option<u32>> {
         let mut others = self.view().membership().1.nodes.clone();
-        others.remove(&self.own.member_id);
-        let peers = &self.proposer.peers;
-        let asked = others
-            .iter()
-            .map(async |(id, urls)| (*id, peers.ask_version(*id, urls, TIMEOUT).await.ok()));
+        others.remove(&self.own_id());
+        let asked = others.iter().map(async |(id, urls)| {
+            (*id, self.peers.ask_version(*id, urls, VERSION_TIMEOUT).await.ok())
+        });
         join_all(asked).await.into_iter().collect()
     }
 }
 
-fn has_started(view: &View, member: MemberId) -> bool {
+/// Whether a member has published itself.
+pub(crate) fn has_started(view: &View, member: MemberId) -> bool {
     view.members().present.get(&member).is_some_and(|member| member.incarnation.is_some())
 }

@@ -3,6 +3,8 @@
 
 use tokio::sync::watch;
 
+use crate::error::Unavailable;
+
 /// A handle to the fence; clones share it.
 #[derive(Clone, Debug)]
 pub struct Fence {
@@ -41,6 +43,11 @@ impl Fence {
     #[must_use]
     pub fn is_raised(&self) -> bool {
         *self.step.borrow() >= Step::Raised
+    }
+
+    /// Refuses if the state may not be used.
+    pub(crate) fn check(&self) -> Result<(), Unavailable> {
+        if self.is_raised() { Err(Unavailable::Diverged) } else { Ok(()) }
     }
 
     /// Returns once the state may not be used.

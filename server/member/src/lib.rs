@@ -1,7 +1,17 @@
 //! A member without a client port: it applies what its cluster agrees on, takes part in consensus, and answers reads.
 //!
-//! [`lifecycle`] builds a [`node::Node`] from a data directory and flags. Services call the node. The node proposes
-//! through `raft`, which gives committed entries to `apply`, the only writer of the state.
+//! [`lifecycle`] builds a [`node::Node`] from a data directory and flags. Modules use only those in lower rows:
+//!
+//! ```text
+//!   lifecycle                    decides how the member starts
+//!   node                         assembles it, and is its handle
+//!   tasks, peer_side             background work; the calls of other members
+//!   request                      the calls of clients
+//!   leases, watch
+//!   quorum                       proposals, read indexes, changes of the membership
+//!   raft                         consensus
+//!   apply, peer                  the only writer of the state; connections to other members
+//! ```
 
 mod agreement;
 mod apply;
@@ -14,6 +24,7 @@ pub mod config;
 pub mod error;
 pub mod fatal;
 pub mod fence;
+mod handles;
 pub mod leases;
 pub mod lifecycle;
 pub mod limits;

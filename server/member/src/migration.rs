@@ -1,14 +1,11 @@
 //! The two marks by which `kvctl migrate` changes what a member does. Both are ordinary replicated state, so they
 //! outlast restarts and leaders, and etcd and earlier releases store them without acting on them.
 
-use std::time::Duration;
-
 use kvd_core::command::{AlarmKind, Command};
 use kvd_core::ids::{LeaseId, MemberId};
 use kvd_core::view::View;
 
 use crate::error::Unavailable;
-use crate::node::Node;
 
 /// While the new cluster has this lease, no other lease expires there: the old cluster decides when they end.
 pub(crate) const HOLD: LeaseId = LeaseId(i64::from_be_bytes(*b"migrate!"));
@@ -16,18 +13,6 @@ pub(crate) const HOLD: LeaseId = LeaseId(i64::from_be_bytes(*b"migrate!"));
 /// With this alarm, the old cluster serves no keys and renews no leases: the new one has taken over.
 pub(crate) const MOVED: (MemberId, AlarmKind) =
     (MemberId(u64::from_be_bytes(*b"migrated")), AlarmKind::Corrupt);
-
-/// How often a lasting call checks the alarm.
-const POLL: Duration = Duration::from_secs(1);
-
-impl Node {
-    /// Returns when another cluster has taken over.
-    pub async fn moved(&self) {
-        while check_not_moved(&self.view()).is_ok() {
-            tokio::time::sleep(POLL).await;
-        }
-    }
-}
 
 /// Refuses if another cluster has taken over.
 pub(crate) fn check_not_moved(view: &View) -> Result<(), Unavailable> {

@@ -140,7 +140,7 @@ impl Credentials {
             Proof::Connection(user) => return Ok(user.clone()),
             Proof::Token(token) => token,
         };
-        let mut auth = self.node.auth();
+        let mut auth = self.node.door().auth();
         if !auth.enabled {
             // The client got its token while authentication was on. It may be on again, or this member may be behind.
             auth = self.auth_now().await.map_or(auth, |(auth, _known_at)| auth);
@@ -187,7 +187,7 @@ impl Credentials {
         }
         let claims = claims.ok_or(Unidentified::Token)?;
         // The user may have been added a moment ago, through another member.
-        let auth = self.node.auth_since(claims.known_at).await?;
+        let auth = self.node.door().auth_since(claims.known_at).await?;
         if !tokens.accept(&auth, &claims) {
             return Err(Unidentified::Token);
         }
@@ -201,7 +201,7 @@ impl Credentials {
         password: Password,
         from: Option<IpAddr>,
     ) -> Result<String, Unidentified> {
-        let hash = self.node.auth().user(name).and_then(|user| user.password.clone());
+        let hash = self.node.door().auth().user(name).and_then(|user| user.password.clone());
         // Refuses guesses before this member asks the leader, so that they cost no other member anything.
         self.passwords.admit(name, hash.as_deref(), &password, from)?;
         let (auth, known_at) = self.auth_now().await?;
@@ -226,21 +226,22 @@ impl Credentials {
     /// The name to keep while a login waits. A long one that no user has becomes the empty name, which no user has either.
     pub(crate) fn login_name(&self, name: String) -> String {
         let is_kept =
-            name.len() <= UNKNOWN_NAME_BYTES_MAX || self.node.auth().user(&name).is_some();
+            name.len() <= UNKNOWN_NAME_BYTES_MAX || self.node.door().auth().user(&name).is_some();
         if is_kept { name } else { String::new() }
     }
 
     /// The entry up to which this member has applied the log.
     async fn applied(&self) -> Result<Index, RequestError> {
-        Ok(self.node.read(&Caller::OWN, Consistency::Serializable, AppliedIndex).await?.0)
+        Ok(self.node.reader().read(&Caller::OWN, Consistency::Serializable, AppliedIndex).await?.0)
     }
 
     /// Users and roles with every change that was acknowledged before, through whichever member; and the entry up to
     /// which this member has applied the log.
     async fn auth_now(&self) -> Result<(Arc<Auth>, Index), RequestError> {
-        let read = self.node.read(&Caller::OWN, Consistency::Linearizable, AppliedIndex).await;
+        let read =
+            self.node.reader().read(&Caller::OWN, Consistency::Linearizable, AppliedIndex).await;
         let (known_at, _revision) = read?;
-        Ok((self.node.auth_since(known_at).await?, known_at))
+        Ok((self.node.door().auth_since(known_at).await?, known_at))
     }
 
     /// The hash of a new password.

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
-use kvd_member::{Caller, Client, User, audit};
-use kvd_telemetry::traces::Span;
+use kvd_member::{Caller, User, audit};
 use tonic::{Request, Status};
 
-use super::{deadline, request_id, status};
+use super::{request_id, status};
 use crate::credentials::{Credentials, Proof, Unidentified};
 
 /// The caller of a stream of requests. As in etcd, each request checks the stream's token again, which also extends
@@ -43,7 +42,9 @@ impl StreamCaller {
     pub(crate) async fn next(&self) -> Result<Caller, Status> {
         let user = self.credentials.identify(&self.proof).await;
         let user = user.map_err(|reason| refused(&self.anonymous, reason))?;
-        Ok(Caller { user, ..self.anonymous.clone() })
+        let mut caller = self.anonymous.clone();
+        caller.user = user;
+        Ok(caller)
     }
 }
 
@@ -63,17 +64,6 @@ fn refused(caller: &Caller, reason: Unidentified) -> Status {
     status::unidentified(reason)
 }
 
-/// The caller of a call, with what its headers say, except for the user.
-pub(super) fn read(
-    call: &'static str,
-    client: Option<Arc<Client>>,
-    headers: &HeaderMap,
-    span: Option<&Span>,
-) -> Caller {
-    let (trace, deadline) = (span.map(Span::trace), deadline::of(headers));
-    Caller { user: User::Anonymous, call, client, request_id: None, trace, deadline }
-}
-
 /// Whether the caller wants its call to fail, or its stream to end, if this member has no leader.
 pub(crate) fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
@@ -87,8 +77,9 @@ pub(crate) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
 
 /// The same for a write, with the id that the client gave it. Other requests ignore an id, even a malformed one.
 pub(crate) fn of_write<T>(request: &Request<T>) -> Result<Caller, Status> {
-    let request_id = request_id::of(request.metadata().as_ref())?;
-    Ok(Caller { request_id, ..of(request)? })
+    let mut caller = of(request)?;
+    caller.request_id = request_id::of(request.metadata().as_ref())?;
+    Ok(caller)
 }
 
 /// A request to another service on behalf of the same caller.

@@ -100,8 +100,10 @@ impl Interceptor {
         {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         }
-        self.node.enter(needs(method, headers)).await.map_err(status::status)?;
-        let mut caller = caller::read(method.id.name, client, headers, span);
+        let entered = self.node.door().enter(needs(method, headers), method.id.name, client).await;
+        let mut caller = entered.map_err(status::status)?;
+        caller.trace = span.map(Span::trace);
+        caller.deadline = deadline::of(headers);
         if method.right != Right::Nothing && !method.has_many_requests() {
             let user = caller::identify(&self.credentials, &caller, headers).await;
             caller.user =
@@ -113,7 +115,7 @@ impl Interceptor {
             // The member decides, when it knows what the request is about.
             Right::Nothing | Right::ByContent => return Ok(caller),
         };
-        self.node.permit(&caller, need).map_err(status::status)?;
+        self.node.door().permit(&caller, need).map_err(status::status)?;
         if method.has(Flag::Audited) {
             audit::note(&caller, "", "allowed");
         }
@@ -130,9 +132,9 @@ impl Interceptor {
         let method = observation.method;
         let (head, body) = request.into_parts();
         let claim = method.is_lasting().then(|| self.claim(&caller, &head.headers)).transpose()?;
-        let limits = &self.node.limits;
+        let limits = self.node.limits();
         let intake = Intake {
-            budgets: Arc::clone(&self.node.budgets),
+            budgets: Arc::clone(self.node.budgets()),
             bytes_max: limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES),
             txn_parts_max: method.has(Flag::Transaction).then(|| txn_parts_max(limits.txn_ops_max)),
         };

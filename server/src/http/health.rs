@@ -200,7 +200,8 @@ fn report(results: &[(&str, Result<(), String>)], verbose: bool) -> (StatusCode,
 async fn read_one(node: &Node, consistency: Consistency) -> Result<(), String> {
     let key = KeyRange::Key(Bytes::from_static(b"health"));
     let query = RangeQuery { limit: Some(1), ..RangeQuery::latest(key) };
-    node.read(&Caller::OWN, consistency, Keys(query))
+    node.reader()
+        .read(&Caller::OWN, consistency, Keys(query))
         .await
         .map(|_answer| ())
         .map_err(|error| status::status(error).message().to_owned())

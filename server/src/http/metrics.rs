@@ -31,7 +31,7 @@ pub(super) async fn answer(State(member): State<Member>, headers: HeaderMap) -> 
     set_node(metrics.figures(), &status);
     let differ = status.state_differs.iter().map(|(id, odd)| (id.to_string(), *odd));
     metrics.members().set_state_differs(differ);
-    let seen = member.node.progress_seen_here().unwrap_or_default();
+    let seen = member.node.members().progress_seen_here().unwrap_or_default();
     metrics.members().set_followers(followers(&seen));
     set_process(metrics.figures());
     let alarms = status.alarms.iter().map(|(member, kind)| (member.to_string(), kind.name()));

@@ -44,9 +44,9 @@ pub fn router(
     grpc: Option<Router>,
 ) -> Router {
     let intake = Intake {
-        budgets: Arc::clone(&node.budgets),
-        bytes_max: node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES),
-        txn_parts_max: Some(txn_parts_max(node.limits.txn_ops_max)),
+        budgets: Arc::clone(node.budgets()),
+        bytes_max: node.limits().request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES),
+        txn_parts_max: Some(txn_parts_max(node.limits().txn_ops_max)),
     };
     let routes = shared_routes()
         .route("/version", get(version::answer).fallback(only_get))

@@ -18,6 +18,7 @@ use kvd_proto::{authpb, etcdserverpb as pb};
 use tonic::{Request, Response, Status};
 
 use super::convert::header;
+use super::write::write;
 use crate::credentials::{Credentials, Password, secret};
 use crate::grpc::{caller, request_id, status};
 
@@ -40,8 +41,7 @@ impl AuthService {
         change: AuthChange,
         answer: fn(Option<pb::ResponseHeader>) -> T,
     ) -> Result<Response<T>, Status> {
-        let applied = self.node.write(caller, Command::Auth(change)).await;
-        let applied = applied.map_err(status::status)?;
+        let (applied, _share) = write(&self.node, caller, 0, Ok(Command::Auth(change))).await?;
         Ok(request_id::answer(answer(self.header(applied.revision)), applied.repeated))
     }
 
@@ -50,7 +50,7 @@ impl AuthService {
         caller: &Caller,
         query: Q,
     ) -> Result<(Q::Answer, Option<pb::ResponseHeader>), Status> {
-        let read = self.node.read(caller, Consistency::Linearizable, query).await;
+        let read = self.node.reader().read(caller, Consistency::Linearizable, query).await;
         let (answer, revision) = read.map_err(status::status)?;
         Ok((answer, self.header(revision)))
     }

@@ -42,8 +42,8 @@ impl ClusterService {
         let peer_urls = convert::peer_urls(&request.peer_ur_ls).map_err(status::rejected)?;
         // The id is made from this index. A linearizable read covers every acknowledged change, so the id is new.
         // Without a majority, such a read is impossible, and the member is not added.
-        let election = Duration::from_millis(self.node.limits.election_ms);
-        let now = self.node.read(caller, Consistency::Linearizable, AppliedIndex);
+        let election = Duration::from_millis(self.node.limits().election_ms);
+        let now = self.node.reader().read(caller, Consistency::Linearizable, AppliedIndex);
         let now = match tokio::time::timeout(2 * election, now).await {
             Ok(now) => now,
             Err(_elapsed) => Err(Unavailable::Unhealthy.into()),
@@ -59,7 +59,7 @@ impl ClusterService {
     }
 
     async fn change(&self, caller: &Caller, change: MemberChange) -> Result<Members, Status> {
-        self.node.change_members(caller, change).await.map_err(status::status)
+        self.node.members().change(caller, change).await.map_err(status::status)
     }
 
     /// Makes a change and returns the members after it.
@@ -113,7 +113,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let caller = caller::of(&request)?;
         let consistency = consistency(!request.get_ref().linearizable);
-        let read = self.node.read(&caller, consistency, MemberList).await;
+        let read = self.node.reader().read(&caller, consistency, MemberList).await;
         let (members, _revision) = read.map_err(status::status)?;
         let mut members = convert::members(&members);
         if let Some(entrance) = request.extensions().get::<Entrance>() {

@@ -13,6 +13,7 @@ use kvd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use tonic::Status;
 
 use super::convert::header;
+use super::write::write;
 use crate::grpc::status;
 
 /// Answers a Downgrade request.
@@ -29,13 +30,13 @@ pub(super) async fn answer(
             let target = parse(&request.version).ok_or_else(|| {
                 Status::invalid_argument("etcdserver: wrong downgrade target version format")
             })?;
-            let read = node.read(caller, Consistency::Linearizable, Versions).await;
+            let read = node.reader().read(caller, Consistency::Linearizable, Versions).await;
             check(read.map_err(status::status)?.0, target)?;
             (action == DowngradeAction::Enable).then_some(Some(target))
         }
     };
     if let Some(target) = change {
-        node.write(caller, Command::Downgrade(target)).await.map_err(status::status)?;
+        write(node, caller, 0, Ok(Command::Downgrade(target))).await?;
     }
     let status = node.status();
     let version = decided(status.cluster_version)?;

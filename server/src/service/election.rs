@@ -16,12 +16,12 @@ use crate::grpc::status::plain;
 
 /// Serves Election.
 pub(crate) struct ElectionService {
-    recipes: Recipes,
+    recipes: Recipes<()>,
 }
 
 impl ElectionService {
     /// Serves Election with these recipes.
-    pub(crate) fn new(recipes: Recipes) -> Self {
+    pub(crate) fn new(recipes: Recipes<()>) -> Self {
         Self { recipes }
     }
 }

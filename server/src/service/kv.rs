@@ -17,6 +17,7 @@ use tonic::{Response, Status};
 use super::convert::{header, kv as convert};
 use super::range::Encoded;
 use super::range_stream;
+use super::write::write;
 use crate::grpc::call::{Call, decode, respond};
 use crate::grpc::methods::KV;
 use crate::grpc::{one_message, request_id, status};
@@ -78,11 +79,11 @@ impl KvService {
 
     /// Reads keys.
     async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> Result<Encoded, Status> {
-        self.node.ranges.inc();
+        self.node.reader().count_range();
         let consistency = convert::consistency(request.serializable);
-        self.node.admit_read(consistency).map_err(status::status)?;
+        let admitted = self.node.reader().admit(caller, consistency).map_err(status::status)?;
         let query = convert::range_query(request).map_err(status::rejected)?;
-        let read = self.node.read_counted(caller, consistency, EncodedKeys(query)).await;
+        let read = admitted.read(EncodedKeys(query)).await;
         let (range, revision, share) = read.map_err(status::status)?;
         // As in etcd, the header states the current revision, not the one that was read.
         Ok(Encoded { header: header(self.node.header(), revision), range, share })
@@ -94,10 +95,10 @@ impl KvService {
         caller: &Caller,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
-        self.node.ranges.inc();
+        self.node.reader().count_range();
         let consistency = convert::consistency(request.serializable);
         let query = convert::range_query(request).map_err(status::rejected)?;
-        let read = self.node.read(caller, consistency, Keys(query)).await;
+        let read = self.node.reader().read(caller, consistency, Keys(query)).await;
         let (answer, revision) = read.map_err(status::status)?;
         let header = header(self.node.header(), revision);
         Ok(pb::RangeResponse { header, ..convert::range_response(answer) })
@@ -105,12 +106,9 @@ impl KvService {
 
     /// Writes a key.
     async fn put(&self, caller: &Caller, request: pb::PutRequest) -> Counted<pb::PutResponse> {
-        let put = self.admit(
-            caller,
-            convert::put_cost(&request),
-            convert::put(request).map(Command::Put),
-        );
-        let (applied, share) = self.write(caller, put.await?).await?;
+        let cost_bytes = convert::put_cost(&request);
+        let put = convert::put(request).map(Command::Put);
+        let (applied, share) = write(&self.node, caller, cost_bytes, put).await?;
         let header = self.written(&applied);
         match applied.outcome {
             Ok(Answer::Put(answer)) => {
@@ -127,8 +125,8 @@ impl KvService {
         caller: &Caller,
         request: pb::DeleteRangeRequest,
     ) -> Counted<pb::DeleteRangeResponse> {
-        let delete = convert::delete_range(request).map_err(status::rejected)?;
-        let (applied, share) = self.write(caller, Command::DeleteRange(delete)).await?;
+        let delete = convert::delete_range(request).map(Command::DeleteRange);
+        let (applied, share) = write(&self.node, caller, 0, delete).await?;
         let header = self.written(&applied);
         match applied.outcome {
             Ok(Answer::DeleteRange(answer)) => {
@@ -149,52 +147,11 @@ impl KvService {
         let read_only = convert::is_read_only(&request);
         let cost_bytes = convert::txn_cost(&request);
         let consistency = convert::consistency(convert::is_serializable(&request));
-        let txn = convert::txn(request, self.node.limits.txn_ops_max);
+        let txn = convert::txn(request, self.node.limits().txn_ops_max);
         if read_only {
-            self.read_txn(caller, consistency, txn.map_err(status::rejected)?).await
-        } else {
-            let txn = self.admit(caller, cost_bytes, txn.map(Command::Txn)).await?;
-            self.write_txn(caller, txn).await
+            return self.read_txn(caller, consistency, txn.map_err(status::rejected)?).await;
         }
-    }
-
-    /// Discards history.
-    async fn compact(
-        &self,
-        caller: &Caller,
-        request: pb::CompactionRequest,
-    ) -> Counted<pb::CompactionResponse> {
-        let physical = request.physical;
-        let proposed = self.node.write(caller, Command::Compact(convert::compact(request))).await;
-        let compacted =
-            matches!(&proposed, Ok(_) | Err(RequestError::Rejected(Rejection::Compacted)));
-        // A physical compaction is answered when the old data is gone from the disk, even if an earlier request
-        // compacted it.
-        if physical && compacted {
-            self.node.wait_compacted(caller).await.map_err(status::status)?;
-        }
-        let applied = proposed.map_err(status::status)?;
-        let Ok(Answer::Compact) = applied.outcome else { return Err(status::wrong_answer()) };
-        let response = pb::CompactionResponse { header: self.written(&applied) };
-        Ok((request_id::answer(response, applied.repeated), Share::default()))
-    }
-
-    /// Answers a transaction that cannot write. It needs no log entry.
-    async fn read_txn(
-        &self,
-        caller: &Caller,
-        consistency: Consistency,
-        txn: Txn,
-    ) -> Counted<pb::TxnResponse> {
-        let read = self.node.read_counted(caller, consistency, ReadTxn(txn)).await;
-        let (answer, _revision, share) = read.map_err(status::status)?;
-        let header = header(self.node.header(), answer.revision);
-        Ok((Response::new(pb::TxnResponse { header, ..convert::txn_response(answer) }), share))
-    }
-
-    /// Runs a transaction through the log.
-    async fn write_txn(&self, caller: &Caller, txn: Command) -> Counted<pb::TxnResponse> {
-        let (applied, share) = self.write(caller, txn).await?;
+        let (applied, share) = write(&self.node, caller, cost_bytes, txn.map(Command::Txn)).await?;
         let header = self.written(&applied);
         match applied.outcome {
             Ok(Answer::Txn(answer)) => {
@@ -205,19 +162,41 @@ impl KvService {
         }
     }
 
-    async fn write(&self, caller: &Caller, command: Command) -> Result<(Applied, Share), Status> {
-        self.node.write_counted(caller, command).await.map_err(status::status)
-    }
-
-    /// Checks the quota. As in etcd, its error comes before all others of a request.
-    async fn admit(
+    /// Discards history.
+    async fn compact(
         &self,
         caller: &Caller,
-        cost_bytes: u64,
-        command: Result<Command, Rejection>,
-    ) -> Result<Command, Status> {
-        self.node.admit(caller, cost_bytes, command.as_ref().ok()).await.map_err(status::status)?;
-        command.map_err(status::rejected)
+        request: pb::CompactionRequest,
+    ) -> Counted<pb::CompactionResponse> {
+        let physical = request.physical;
+        let compact = Ok(Command::Compact(convert::compact(request)));
+        let admitted = self.node.writer().admit(caller, 0, compact).await;
+        let proposed = admitted.map_err(status::status)?.write().await;
+        let compacted =
+            matches!(&proposed, Ok(_) | Err(RequestError::Rejected(Rejection::Compacted)));
+        // A physical compaction is answered when the old data is gone from the disk, even if an earlier request
+        // compacted it.
+        if physical && compacted {
+            self.node.maintenance().wait_compacted(caller).await.map_err(status::status)?;
+        }
+        let (applied, share) = proposed.map_err(status::status)?;
+        let Ok(Answer::Compact) = applied.outcome else { return Err(status::wrong_answer()) };
+        let response = pb::CompactionResponse { header: self.written(&applied) };
+        Ok((request_id::answer(response, applied.repeated), share))
+    }
+
+    /// Answers a transaction that cannot write. It needs no log entry.
+    async fn read_txn(
+        &self,
+        caller: &Caller,
+        consistency: Consistency,
+        txn: Txn,
+    ) -> Counted<pb::TxnResponse> {
+        let admitted = self.node.reader().admit(caller, consistency).map_err(status::status)?;
+        let read = admitted.read(ReadTxn(txn)).await;
+        let (answer, _revision, share) = read.map_err(status::status)?;
+        let header = header(self.node.header(), answer.revision);
+        Ok((Response::new(pb::TxnResponse { header, ..convert::txn_response(answer) }), share))
     }
 
     /// The header of a write's answer. It states the write's revision, or the current one if the write changed nothing.

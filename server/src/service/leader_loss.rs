@@ -9,7 +9,7 @@ const LOOKS: u32 = 3;
 
 /// Returns when the member had no leader at three checks in a row, one election timeout apart.
 pub(crate) async fn leader_lost(node: &Node) {
-    let pause = Duration::from_millis(node.limits.election_ms);
+    let pause = Duration::from_millis(node.limits().election_ms);
     let mut misses = Misses::default();
     loop {
         tokio::time::sleep(pause).await;

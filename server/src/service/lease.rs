@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::convert::header;
 use super::leader_loss;
+use super::write::write;
 use crate::grpc::caller::StreamCaller;
 use crate::grpc::limits::LEASE_RENEWALS_PER_STREAM;
 use crate::grpc::{caller, request_id, status};
@@ -56,14 +57,12 @@ impl Lease for LeaseService {
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let caller = caller::of_write(&request)?;
         let request = request.into_inner();
-        let limits = &self.node.limits;
+        let limits = self.node.limits();
         let least_seconds = ttl_seconds_min(limits.election_ms, limits.heartbeat_ms);
         let grant =
             LeaseGrant { id: self.id(request.id), ttl_seconds: request.ttl.max(least_seconds) };
-        let grant = Command::LeaseGrant(grant);
-        self.node.admit(&caller, GRANT_COST_BYTES, Some(&grant)).await.map_err(status::status)?;
-        let granted = self.node.write(&caller, grant).await;
-        let applied = granted.map_err(status::status)?;
+        let grant = Ok(Command::LeaseGrant(grant));
+        let (applied, _share) = write(&self.node, &caller, GRANT_COST_BYTES, grant).await?;
         let header = header(self.node.header(), applied.revision);
         match applied.outcome {
             Ok(Answer::LeaseGrant { id, ttl_seconds }) => {
@@ -81,8 +80,8 @@ impl Lease for LeaseService {
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let caller = caller::of_write(&request)?;
         let revoke = LeaseRevoke { id: LeaseId(request.into_inner().id) };
-        let revoked = self.node.write(&caller, Command::LeaseRevoke(revoke)).await;
-        let applied = revoked.map_err(status::status)?;
+        let (applied, _share) =
+            write(&self.node, &caller, 0, Ok(Command::LeaseRevoke(revoke))).await?;
         // If the client used the request id before, this may be the answer to a request of another kind.
         let Ok(Answer::LeaseRevoke) = applied.outcome else { return Err(status::wrong_answer()) };
         let header = header(self.node.header(), applied.revision);
@@ -134,7 +133,7 @@ impl Lease for LeaseService {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let caller = caller::of(&request)?;
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let found = self.node.lease_time_to_live(&caller, LeaseId(id), keys).await;
+        let found = self.node.leases().time_to_live(&caller, LeaseId(id), keys).await;
         let (found, share) = found.map_err(status::status)?;
         let header = header(self.node.header(), self.node.revision());
         let response = match found {
@@ -157,7 +156,8 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let leases = self.node.leases(&caller::of(&request)?).await.map_err(status::status)?;
+        let leases =
+            self.node.leases().list(&caller::of(&request)?).await.map_err(status::status)?;
         let header = header(self.node.header(), self.node.revision());
         let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse { header, leases }))
@@ -190,7 +190,7 @@ async fn renew(
     let caller = caller.next().await?;
     // As in etcd, the header states a revision from before the renewal.
     let header = header(node.header(), node.revision());
-    let ttl = node.lease_renew(&caller, LeaseId(id)).await.map_err(status::status)?;
+    let ttl = node.leases().renew(&caller, LeaseId(id)).await.map_err(status::status)?;
     Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
 }
 

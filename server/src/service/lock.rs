@@ -12,12 +12,12 @@ use crate::grpc::status::plain;
 
 /// Serves Lock.
 pub(crate) struct LockService {
-    recipes: Recipes,
+    recipes: Recipes<()>,
 }
 
 impl LockService {
     /// Serves Lock with these recipes.
-    pub(crate) fn new(recipes: Recipes) -> Self {
+    pub(crate) fn new(recipes: Recipes<()>) -> Self {
         Self { recipes }
     }
 }

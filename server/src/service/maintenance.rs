@@ -20,6 +20,7 @@ use super::backup;
 use super::convert::header;
 use super::convert::maintenance::{self as convert, AlarmAsked};
 use super::downgrade;
+use super::write::write;
 use crate::grpc::{caller, status};
 
 /// Serves Maintenance.
@@ -41,8 +42,7 @@ impl MaintenanceService {
         caller: &Caller,
         change: AlarmChange,
     ) -> Result<(Alarms, Revision), Status> {
-        let applied = self.node.write(caller, Command::Alarm(change)).await;
-        let applied = applied.map_err(status::status)?;
+        let (applied, _share) = write(&self.node, caller, 0, Ok(Command::Alarm(change))).await?;
         match applied.outcome {
             Ok(Answer::Alarm(alarms)) => Ok((alarms, applied.revision)),
             _ => Err(status::wrong_answer()),
@@ -62,7 +62,11 @@ impl Maintenance for MaintenanceService {
         let (alarms, revision) = match asked {
             // As in etcd, these are the alarms of all members, even if the request names one.
             AlarmAsked::List(kind) => {
-                let read = self.node.read(&caller, Consistency::Linearizable, query::Alarms(kind));
+                let read = self.node.reader().read(
+                    &caller,
+                    Consistency::Linearizable,
+                    query::Alarms(kind),
+                );
                 read.await.map_err(status::status)?
             }
             AlarmAsked::Change(raise, member, kind) => {
@@ -79,9 +83,9 @@ impl Maintenance for MaintenanceService {
         &self,
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let status = convert::status_response(&self.node.status());
-        let mut response = Response::new(status);
-        if let Some(topology) = self.node.topology {
+        let status = self.node.status();
+        let mut response = Response::new(convert::status_response(&status));
+        if let Some(topology) = status.topology {
             // etcd's message has no field for it.
             let name = MetadataValue::from_static(topology.name());
             response.metadata_mut().insert("kvd-topology", name);
@@ -93,7 +97,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        match self.node.defragment(&caller::of(&request)?).await {
+        match self.node.maintenance().defragment(&caller::of(&request)?).await {
             // As in etcd, the answer has no header.
             Ok(()) => Ok(Response::new(pb::DefragmentResponse { header: None })),
             Err(reason) => Err(Status::unavailable(format!("kvd: {reason}"))),
@@ -115,7 +119,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let caller = caller::of(&request)?;
         let query = HistoryHash(request.into_inner().revision);
-        let read = self.node.read(&caller, Consistency::Serializable, query);
+        let read = self.node.reader().read(&caller, Consistency::Serializable, query);
         let (hash, revision) = read.await.map_err(status::status)?;
         let header = header(self.node.header(), revision);
         Ok(Response::new(pb::HashKvResponse { header, ..convert::hash_kv_response(&hash) }))
@@ -127,7 +131,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let backup = self.node.backup(&caller::of(&request)?).await.map_err(status::status)?;
+        let backup =
+            self.node.maintenance().backup(&caller::of(&request)?).await.map_err(status::status)?;
         Ok(Response::new(Box::pin(backup::messages(backup.parts))))
     }
 
@@ -137,7 +142,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let caller = caller::of(&request)?;
         let target = MemberId(request.into_inner().target_id);
-        match self.node.move_leader(&caller, target).await {
+        match self.node.members().move_leader(&caller, target).await {
             // As in etcd, the answer has no header.
             Ok(true) => Ok(Response::new(pb::MoveLeaderResponse { header: None })),
             Ok(false) => {

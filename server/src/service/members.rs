@@ -44,7 +44,7 @@ impl Members for MembersService {
         &self,
         request: Request<pb::ProgressRequest>,
     ) -> Result<Response<pb::ProgressReply>, Status> {
-        let progress = self.node.progress(&caller::of(&request)?).await;
+        let progress = self.node.members().progress(&caller::of(&request)?).await;
         progress.map(Response::new).map_err(status::status)
     }
 

@@ -21,6 +21,7 @@ mod range_stream;
 mod recipe;
 mod sessions;
 mod watch;
+mod write;
 
 use std::sync::Arc;
 
@@ -82,7 +83,6 @@ pub fn services(
     let cluster = ClusterServer::new(ClusterService::new(Arc::clone(&node)));
     let auth = AuthServer::new(AuthService::new(Arc::clone(&node), Arc::clone(&credentials)));
     let maintenance = MaintenanceServer::new(MaintenanceService::new(Arc::clone(&node)));
-    node.serve_watches();
     let watch = WatchService::new(Arc::clone(&node), Arc::clone(&credentials), shutdown.clone());
     let recipes = Recipes::new(Arc::clone(&node), seed ^ RECIPES, shutdown.clone());
     let lock = LockServer::new(LockService::new(recipes.clone()));
@@ -140,7 +140,7 @@ impl Api {
             _ => {
                 call.head.extensions.insert(Arc::clone(&self.credentials));
                 // Boxed, so that the future of each call of KV stays small.
-                Box::pin(generated::answer(&self.generated, &self.node.budgets, call)).await
+                Box::pin(generated::answer(&self.generated, self.node.budgets(), call)).await
             }
         }
     }

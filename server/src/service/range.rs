@@ -31,7 +31,7 @@ impl Encoded {
             )),
             EncodedKvs::InPieces(keys) => {
                 let bytes = keys.left_bytes();
-                let pieces = Box::pin(node.read_pieces(caller, *keys, share))
+                let pieces = Box::pin(node.large_answers().read_pieces(caller, *keys, share))
                     .await
                     .map_err(status::status)?;
                 Ok(one_message::in_pieces(pieces, bytes, &before, &behind))

@@ -37,7 +37,8 @@ pub(super) fn open(
     request: pb::RangeRequest,
 ) -> Result<Body, Status> {
     let consistency = convert::consistency(request.serializable);
-    node.admit_read(consistency).map_err(status::status)?;
+    // Each chunk is admitted again, but this error comes before those of the request.
+    let _admitted = node.reader().admit(&caller, consistency).map_err(status::status)?;
     let query = convert::range_query(request).map_err(status::rejected)?;
     let in_key_order = query.sort_order == SortOrder::None
         || (query.sort_order == SortOrder::Ascend && query.sort_target == SortTarget::Key);
@@ -132,9 +133,10 @@ async fn piece(
     let query = cursor.query.clone();
     let limit = query.limit.map_or(keys, |left| left.min(keys));
     let asked = RangeQuery { limit: Some(limit), ..query.clone() };
+    let admitted = node.reader().admit(caller, consistency)?;
     let read = match pinned {
-        None => node.read_counted(caller, consistency, Keys(asked)).await,
-        Some(_) => node.read_counted(caller, consistency, MoreKeys(asked)).await,
+        None => admitted.read(Keys(asked)).await,
+        Some(_) => admitted.read(MoreKeys(asked)).await,
     };
     let (answer, revision, share) = read?;
     let before = pinned.unwrap_or(Pinned { revision, count: answer.count, sent: 0 });
@@ -146,7 +148,7 @@ async fn piece(
     let response = convert::range_response(answer);
     match next_key {
         Some(key) if !ended => {
-            let keys = next_keys(keys, response.encoded_len(), node.limits.request_bytes_max);
+            let keys = next_keys(keys, response.encoded_len(), node.limits().request_bytes_max);
             let query = RangeQuery {
                 range: rest(query.range, key),
                 revision: query.revision.or(Some(pinned.revision)),

@@ -33,7 +33,7 @@ impl Sessions for SessionsService {
         request: Request<pb::OpenRequest>,
     ) -> Result<Response<pb::OpenReply>, Status> {
         let caller = caller::of(&request)?;
-        let read = self.node.read(&caller, Consistency::Linearizable, AppliedIndex).await;
+        let read = self.node.reader().read(&caller, Consistency::Linearizable, AppliedIndex).await;
         let (opened, _revision) = read.map_err(status::status)?;
         Ok(Response::new(pb::OpenReply { opened: opened.0, window: REQUEST_WINDOW }))
     }

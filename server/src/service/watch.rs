@@ -51,7 +51,8 @@ impl WatchService {
         let claim = claim.expect("a stream is a lasting call");
         let requests = call::messages(requests, Arc::clone(&claim)).map(|message| decode(message?));
         let caller = StreamCaller::new(Arc::clone(&self.credentials), caller, &head.headers)?;
-        let (stream, messages) = self.node.watch(&caller.anonymous).map_err(status::status)?;
+        let (stream, messages) =
+            self.node.door().watch(&caller.anonymous).map_err(status::status)?;
         let failed = Arc::new(OnceLock::new());
         let client = Client {
             node: Arc::clone(&self.node),
@@ -63,7 +64,8 @@ impl WatchService {
             shutdown: self.shutdown.clone(),
         };
         let driver = tokio::spawn(client.drive(requests.boxed())).abort_handle();
-        let fragment_bytes = self.node.limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
+        let fragment_bytes =
+            self.node.limits().request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
         let node = Arc::clone(&self.node);
         let parts = VecDeque::new();
         let responses = WatchResponses { node, messages, failed, parts, fragment_bytes, driver };
@@ -98,7 +100,7 @@ impl Client {
             () = self.serve(requests) => {}
             () = self.tick() => {}
             () = leader_lost => self.stream.end(Unavailable::NoLeader),
-            () = self.node.moved() => self.stream.end(Unavailable::Moved),
+            () = self.node.door().moved() => self.stream.end(Unavailable::Moved),
             () = self.shutdown.begun() => self.stream.end(Unavailable::Stopped),
         }
     }
@@ -162,7 +164,7 @@ impl Client {
 
     /// Reports progress to watches without events at regular intervals. Never returns.
     async fn tick(&self) {
-        let interval = self.node.limits.watch_progress_interval;
+        let interval = self.node.limits().watch_progress_interval;
         let pause = interval + interval.mul_f64(self.stream.jitter() / 10.0);
         let mut ticks = tokio::time::interval(pause.max(Duration::from_millis(1)));
         ticks.tick().await;

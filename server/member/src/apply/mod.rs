@@ -60,7 +60,7 @@ type Committed = VecDeque<(Entry, Option<Reply>)>;
 
 /// Why the applier did not do what was requested.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum ApplyError {
+pub enum ApplyError {
     /// The state can no longer be trusted. The member was told to stop.
     #[error(transparent)]
     Fatal(Arc<Fatal>),

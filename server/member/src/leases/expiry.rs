@@ -20,28 +20,26 @@ use super::{LOOK, Leases};
 use crate::limits::{LEASE_EXPIRIES_IN_FLIGHT, LEASE_EXPIRIES_PER_PASS, LEASE_EXPIRY_PACE};
 use crate::migration::HOLD;
 use crate::raft::Leadership;
-use crate::shutdown::Shutdown;
-
-/// Ends leases until the member stops, or its state turns out to be wrong: a wrong state must not end leases.
-pub(super) async fn run(leases: Arc<Leases>, shutdown: Shutdown) {
-    let ends = async {
-        let mut led = Instant::now();
-        loop {
-            leases.until_one_is_due(&mut led).await;
-            if leases.end_some().await {
-                led = Instant::now();
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        () = leases.parts.fence.raised() => {}
-        () = shutdown.begun() => {}
-        () = ends => {}
-    }
-}
 
 impl Leases {
+    /// Ends leases until this member's state turns out to be wrong: a wrong state must not end leases.
+    pub(crate) async fn end_expired(self: Arc<Self>) {
+        let ends = async {
+            let mut led = Instant::now();
+            loop {
+                self.until_one_is_due(&mut led).await;
+                if self.end_some().await {
+                    led = Instant::now();
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.parts.fence.raised() => {}
+            () = ends => {}
+        }
+    }
+
     /// Returns when this member leads and a lease has expired. `led` is the last time at which a leader was known.
     async fn until_one_is_due(&self, led: &mut Instant) {
         let mut changes = self.parts.raft.leadership_changes();

@@ -12,14 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use kvd_core::ids::LeaseId;
 use kvd_core::lease::deadlines::Standing;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::View;
 use kvd_proto::peer;
 use kvd_proto::peer::lease_time_to_live_reply::Result as Lookup;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -33,7 +32,6 @@ use crate::limits::LEASE_RENEWALS_WAITING_MAX;
 use crate::peer::pool::{Peers, within};
 use crate::quorum::reads::ReadRounds;
 use crate::raft::{Leadership, Raft};
-use crate::shutdown::Shutdown;
 
 /// Pause between two attempts to reach the leader.
 const RETRY: Duration = Duration::from_millis(50);
@@ -78,16 +76,14 @@ pub struct LeaseFound {
 }
 
 impl Leases {
-    /// Starts to serve leases, and to end expired ones while this member leads. Renewals go to another leader from the
-    /// main runtime. Waking the callers is cheap there, unless clients have threads of their own.
-    pub(crate) fn start(parts: Parts, shutdown: Shutdown, clients: &Handle) -> Arc<Self> {
+    /// Also returns the task that writes renewals, and the one that takes them to another leader.
+    pub(crate) fn new(parts: Parts) -> (Arc<Self>, BoxFuture<'static, ()>, BoxFuture<'static, ()>) {
         let (join, waiting) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
         let (to_leader, asked) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
         let leases = Arc::new(Self { parts, join, to_leader });
-        clients.spawn(to_leader::run(Arc::clone(&leases), asked, shutdown.clone()));
-        tokio::spawn(renewals::run(Arc::clone(&leases), waiting, shutdown.clone()));
-        tokio::spawn(expiry::run(Arc::clone(&leases), shutdown));
-        leases
+        let renewals = Box::pin(renewals::run(Arc::clone(&leases), waiting));
+        let to_leader = Box::pin(to_leader::run(Arc::clone(&leases), asked));
+        (leases, renewals, to_leader)
     }
 
     /// Renews a lease. Returns the seconds granted, or zero if there is no such lease.

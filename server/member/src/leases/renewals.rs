@@ -15,7 +15,6 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::Leases;
 use crate::error::Unavailable;
 use crate::limits::{LEASE_REMAINING_INTERVAL, LEASE_RENEWALS_PER_ENTRY_MAX};
-use crate::shutdown::Shutdown;
 
 /// A renewal that waits for an entry.
 pub(super) struct Join {
@@ -71,9 +70,14 @@ impl Leases {
         };
         clock.end_renewals(&ids, granted.is_some().then_some(proposed));
         match granted {
-            Some(granted) => answer(batch, |place| {
-                granted.get(place).map_or(Renewed::NotLeading, |seconds| Renewed::Granted(*seconds))
-            }),
+            Some(granted) => {
+                assert_eq!(
+                    granted.len(),
+                    ids.len(),
+                    "a client would be told the time of another lease"
+                );
+                answer(batch, |place| Renewed::Granted(granted[place]));
+            }
             None => answer(batch, |_| Renewed::NotLeading),
         }
     }
@@ -85,12 +89,8 @@ fn answer(batch: &mut Vec<Join>, of: impl Fn(usize) -> Renewed) {
     }
 }
 
-/// Writes renewals until the member stops.
-pub(super) async fn run(
-    leases: Arc<Leases>,
-    mut waiting: mpsc::Receiver<Join>,
-    shutdown: Shutdown,
-) {
+/// Writes renewals and notes.
+pub(super) async fn run(leases: Arc<Leases>, mut waiting: mpsc::Receiver<Join>) {
     let mut batch = Vec::new();
     let mut note = interval(LEASE_REMAINING_INTERVAL);
     note.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -102,7 +102,6 @@ pub(super) async fn run(
                 leases.renew_all(&mut batch).await;
             }
             _ = note.tick() => noted_to = leases.note_remaining(noted_to).await,
-            () = shutdown.begun() => return,
         }
     }
 }

@@ -12,7 +12,6 @@ use tokio::time::timeout;
 use super::Leases;
 use crate::limits::LEASE_RENEWALS_PER_ENTRY_MAX;
 use crate::peer::link::LeaderLink;
-use crate::shutdown::Shutdown;
 
 /// A renewal that waits for the leader's answer. If it is dropped, there is none.
 pub(super) struct Asked {
@@ -51,22 +50,13 @@ impl Leases {
     }
 }
 
-/// Asks until the member stops.
-pub(super) async fn run(
-    leases: Arc<Leases>,
-    mut waiting: mpsc::Receiver<Asked>,
-    shutdown: Shutdown,
-) {
+/// Takes the waiting renewals to the leader.
+pub(super) async fn run(leases: Arc<Leases>, mut waiting: mpsc::Receiver<Asked>) {
     let mut leader = LeaderLink::new(leases.parts.peers.clone());
     let mut together = Vec::new();
-    loop {
-        tokio::select! {
-            _ = waiting.recv_many(&mut together, LEASE_RENEWALS_PER_ENTRY_MAX) => {
-                let _answered = leases.ask_together(&mut leader, &mut together).await;
-                // Callers without an answer ask again.
-                together.clear();
-            }
-            () = shutdown.begun() => return,
-        }
+    while waiting.recv_many(&mut together, LEASE_RENEWALS_PER_ENTRY_MAX).await > 0 {
+        let _answered = leases.ask_together(&mut leader, &mut together).await;
+        // Callers without an answer ask again.
+        together.clear();
     }
 }

@@ -1,40 +1,42 @@
-//! Assembles the running member: from consensus and state to the handle that services use.
+//! Assembles the running member: the applier, consensus, the parts that serve requests, and the tasks.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::checkpoint::StoreError;
-use kvd_core::ids::LogId;
+use kvd_core::ids::{Index, LogId};
 use kvd_core::state::State;
 use kvd_storage::log::RaftLog;
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 
-use crate::apply::Applier;
+use super::Node;
+use super::status::Monitor;
 use crate::apply::lease_clock::LeaseClock;
 use crate::apply::state_samples::Samples;
-use crate::apply::{Followers, Rhythm};
-use crate::availability::Presence;
+use crate::apply::{Applier, Followers, Published, Rhythm};
+use crate::availability::Availability;
 use crate::budget::Budgets;
+use crate::cluster::Cluster;
 use crate::config::{MemberConfig, World};
-use crate::fatal::FatalSignal;
 use crate::fence::Fence;
-use crate::leases::{Leases, Parts as LeaseParts};
-use crate::node::Node;
+use crate::handles::Handles;
+use crate::leases::{self, Leases};
+use crate::limits::RECLAIM_ASKED_MAX;
 use crate::peer::identity::Identity;
 use crate::peer::pool::{Directory, Peers};
-use crate::peer_side::PeerSide;
-use crate::quorum::forward::{Forwarder, ToLeader};
+use crate::peer_side::{PeerSide, Running};
+use crate::quorum::forward::Forwarder;
+use crate::quorum::members::MemberChanges;
 use crate::quorum::propose::Proposer;
 use crate::quorum::reads::ReadRounds;
-use crate::raft::{Checkpoints, ConsensusError, LogStore, Raft};
-use crate::raft::{Installer, Parts as RaftParts, RaftConfig, SnapshotSender};
+use crate::raft::{self, Checkpoints, ConsensusError, Installer, Raft, RaftConfig, SnapshotSender};
+use crate::request::Requests;
 use crate::shutdown::Shutdown;
-use crate::tasks::reclaim::Asked;
-use crate::tasks::reclaim::Reclaim;
-use crate::tasks::{founding, upkeep};
+use crate::tasks::{Queues, Tasks, Upkeep};
 use crate::threads::ReaderPool;
-use crate::threads::checkpoint_lane::{CheckpointLane, Room};
+use crate::threads::checkpoint_lane::CheckpointLane;
 use crate::watch::Watches;
 
 /// How many durable checkpoints may wait to be followed up; one is in flight at most.
@@ -48,10 +50,10 @@ pub enum AssemblyError {
     Store(#[from] StoreError),
     /// Consensus cannot be recovered.
     #[error("consensus cannot start: {0}")]
-    Raft(ConsensusError),
+    Raft(#[from] ConsensusError),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
-    Thread(#[from] std::io::Error),
+    Thread(#[from] io::Error),
 }
 
 /// The parts of a member that exist before its state is open, and the decisions of its start.
@@ -74,82 +76,112 @@ pub(crate) struct Parts<'a> {
     pub(crate) went_on_alone: bool,
 }
 
-impl Node {
-    /// Starts consensus and all tasks on this state.
-    pub(crate) async fn start(
-        parts: Parts<'_>,
-        state: State,
-        installer: Installer,
-    ) -> Result<Arc<Self>, AssemblyError> {
-        parts.start(state, installer).await
-    }
+/// The applier, and the parts that it shares with others.
+struct Applying {
+    applier: Applier,
+    checkpoints: Checkpoints,
+    clock: LeaseClock,
+    budgets: Arc<Budgets>,
 }
 
-impl Parts<'_> {
-    async fn start(&self, state: State, installer: Installer) -> Result<Arc<Node>, AssemblyError> {
-        let (durable, checkpoints_durable) = mpsc::channel(DURABLE_QUEUE);
-        let room: Room = Arc::clone(&self.world.room);
-        let fatal = self.world.fatal.clone();
+impl<'a> Parts<'a> {
+    pub(super) async fn assemble(
+        self,
+        state: State,
+        installer: Installer,
+    ) -> Result<Node, AssemblyError> {
+        let Self { config, world, .. } = self;
+        let mut tasks = Tasks::default();
+
+        let (durable, became_durable) = mpsc::channel(DURABLE_QUEUE);
         let log = self.log.clone();
         let durable_log = Arc::new(move || log.durable());
+        let room = Arc::clone(&world.room);
         let lane =
-            CheckpointLane::new(self.world.threads, durable_log, room, durable, fatal.clone());
+            CheckpointLane::new(world.threads, durable_log, room, durable, world.fatal.clone());
         lane.follow(&self.log);
-        lane.replace(self.world.stores.live())?;
-        let clock = LeaseClock::new(Duration::from_millis(self.config.limits.election_ms));
-        let limits = &self.config.limits;
-        let budgets = Arc::new(Budgets::new(limits.answer_bytes_max, limits.request_timeout()));
-        let applier =
-            self.applier(state, &lane, fatal.clone(), clock.clone(), Arc::clone(&budgets))?;
+        lane.replace(world.stores.live())?;
+        let applying = self.start_applying(state, lane.clone())?;
+        let applier = applying.applier.clone();
         self.peer_side.serve_state(applier.clone());
-        self.peers.insist_on(directory(&applier));
-        let last = self.world.stores.live().meta()?;
-        let checkpoints = Checkpoints::new(last);
-        let noted =
-            upkeep::note_checkpoints(applier.clone(), checkpoints.clone(), checkpoints_durable);
-        let aside = ReaderPool::start_aside(self.world.threads)?;
-        let (reclaim, asked) = Reclaim::new(installer.turns(), aside);
-        let installer = installer.with_lane(lane);
-        let raft = self.raft(&applier, &checkpoints, installer).await?;
-        let node = self.node(raft, applier, checkpoints, clock, budgets, reclaim)?;
-        self.run(&node, noted, asked).await?;
-        Ok(node)
+        self.peers.insist_on(directory(applier.published()));
+        let checkpoints =
+            tasks.start_before_consensus(applier, applying.checkpoints.clone(), became_durable);
+
+        let turns = installer.turns();
+        let raft = self.build_consensus(&applying, installer.with_lane(lane)).await?;
+        let (handles, queues) = self.connect(raft.clone(), applying)?;
+        tasks.start_serving(&handles, queues);
+        self.peer_side.serve_consensus(Running {
+            cluster: handles.cluster.clone(),
+            proposer: Arc::clone(&handles.proposer),
+            changes: Arc::clone(&handles.changes),
+            leases: Arc::clone(&handles.leases),
+            hashes_timeout: config.limits.state_compare_interval,
+        });
+        raft.run();
+        if self.founds {
+            raft.initialize(&config.founders).await?;
+        }
+
+        let (defragment, defragments) = mpsc::channel(RECLAIM_ASKED_MAX);
+        let requests = Requests::new(&handles, defragment, self.went_on_alone);
+        let aside = ReaderPool::start_aside(world.threads)?;
+        let upkeep = Upkeep { checkpoints, defragments, aside, turns, founds: self.founds };
+        tasks.start_upkeep(&handles, &requests, upkeep);
+        let stopped = Shutdown::new();
+        tokio::spawn(tasks.supervise(world.shutdown.clone(), stopped.clone(), world.fatal.clone()));
+        Ok(Node {
+            limits: config.limits.clone(),
+            traces: world.traces.clone(),
+            monitor: Monitor::new(&handles),
+            budgets: handles.budgets,
+            cluster: handles.cluster,
+            availability: handles.availability,
+            requests,
+            stopped,
+        })
     }
 
-    fn applier(
+    fn start_applying(
         &self,
         state: State,
-        lane: &CheckpointLane,
-        fatal: FatalSignal,
-        leases: LeaseClock,
-        budgets: Arc<Budgets>,
-    ) -> Result<Applier, AssemblyError> {
-        let lane = lane.clone();
+        lane: CheckpointLane,
+    ) -> Result<Applying, AssemblyError> {
+        let Self { config, world, .. } = self;
+        let limits = &config.limits;
+        let budgets = Arc::new(Budgets::new(limits.answer_bytes_max, limits.request_timeout()));
+        let clock = LeaseClock::new(Duration::from_millis(limits.election_ms));
+        let followers = Followers {
+            leases: clock.clone(),
+            samples: Samples::new(limits.state_sample_entries),
+            meters: world.meters.apply.clone(),
+            traces: world.traces.clone(),
+            budgets: Arc::clone(&budgets),
+        };
         let send = Box::new(move |generation, checkpoint| lane.send(generation, checkpoint));
-        let (entries_max, member) = (self.config.snapshot_count, self.own.member_id);
-        let rhythm = Rhythm { entries_max, member };
+        let rhythm = Rhythm { entries_max: config.snapshot_count, member: self.own.member_id };
+        let fatal = world.fatal.clone();
         let fatal = Box::new(move |reason| fatal.raise(reason));
-        let samples = Samples::new(self.config.limits.state_sample_entries);
-        let (meters, traces) = (self.world.meters.apply.clone(), self.world.traces.clone());
-        let followers = Followers { leases, samples, meters, traces, budgets };
-        Ok(Applier::start(self.world.threads, state, send, rhythm, fatal, followers)?)
+        let applier = Applier::start(world.threads, state, send, rhythm, fatal, followers)?;
+        let checkpoints = Checkpoints::new(world.stores.live().meta()?);
+        Ok(Applying { applier, checkpoints, clock, budgets })
     }
 
-    async fn raft(
+    async fn build_consensus(
         &self,
-        applier: &Applier,
-        checkpoints: &Checkpoints,
+        applying: &Applying,
         installer: Installer,
-    ) -> Result<Raft, AssemblyError> {
-        let parts = RaftParts {
+    ) -> Result<Raft, ConsensusError> {
+        let parts = raft::Parts {
             config: RaftConfig {
                 member_id: self.own.member_id,
                 heartbeat_ms: self.config.limits.heartbeat_ms,
                 election_ms: self.config.limits.election_ms,
             },
             log: self.log.clone(),
-            applier: applier.clone(),
-            checkpoints: checkpoints.clone(),
+            applier: applying.applier.clone(),
+            checkpoints: applying.checkpoints.clone(),
             installer,
             snapshot_sender: self.sender.clone(),
             peers: self.peers.clone(),
@@ -158,144 +190,71 @@ impl Parts<'_> {
             log_meters: self.world.meters.log.clone(),
             traces: self.world.traces.clone(),
         };
-        Raft::build(parts).await.map_err(AssemblyError::Raft)
+        Raft::build(parts).await
     }
 
-    /// Takes part in consensus, founds the cluster if there is none, and starts the member's background tasks.
-    async fn run(
-        &self,
-        node: &Arc<Node>,
-        checkpoints_noted: watch::Receiver<()>,
-        room_asked: mpsc::Receiver<Asked>,
-    ) -> Result<(), AssemblyError> {
-        node.raft.run();
-        let shutdown = self.world.shutdown.clone();
-        if self.founds {
-            let founders = self.config.founders.clone();
-            node.raft.initialize(&founders).await.map_err(AssemblyError::Raft)?;
-            tokio::spawn(founding::explain(Arc::clone(node), founders, shutdown.clone()));
-        }
-        self.take_up_duties(node, checkpoints_noted, room_asked);
-        Ok(())
-    }
-
-    /// The member's handle; the tasks that serve requests run behind it.
-    fn node(
-        &self,
-        raft: Raft,
-        applier: Applier,
-        checkpoints: Checkpoints,
-        clock: LeaseClock,
-        budgets: Arc<Budgets>,
-        reclaim: Reclaim,
-    ) -> std::io::Result<Arc<Node>> {
-        let client_readers = ReaderPool::start(self.world.threads)?;
-        // Separate readers, so that watches do not wait behind large reads.
-        let watch_readers = ReaderPool::start(self.world.threads)?;
-        let timeout = self.config.limits.request_timeout();
-        let proposer = self.proposer(&raft, &applier, timeout);
-        let reads = ReadRounds::start(
-            raft.clone(),
-            self.peers.clone(),
-            self.world.meters.reads.clone(),
-            &self.world.clients,
-        );
-        let parts = LeaseParts {
-            raft: raft.clone(),
+    /// Builds the parts that serve requests by consensus and state.
+    fn connect(&self, raft: Raft, applying: Applying) -> io::Result<(Handles<'a>, Queues)> {
+        let Self { config, world, .. } = *self;
+        let Applying { applier, checkpoints, clock, budgets } = applying;
+        let published = applier.published().clone();
+        let cluster = Cluster { raft, peers: self.peers.clone(), published: published.clone() };
+        let (forwarder, proposals) = Forwarder::new(cluster.clone(), &config.limits);
+        let (rounds, reads) = ReadRounds::new(cluster.clone(), world.meters.reads.clone());
+        let (leases, renewals, renewals_to_leader) = Leases::new(leases::Parts {
+            raft: cluster.raft.clone(),
             peers: self.peers.clone(),
-            published: applier.published().clone(),
-            reads: reads.clone(),
+            published: published.clone(),
+            reads: rounds.clone(),
             clock,
             fence: self.fence.clone(),
-            timeout,
-            outage: Duration::from_millis(2 * self.config.limits.election_ms),
-        };
-        let leases = Leases::start(parts, self.world.shutdown.clone(), &self.world.clients);
-        let telling = self.config.limits.state_compare_interval;
-        self.peer_side.serve_consensus(
-            raft.clone(),
-            Arc::clone(&proposer),
-            Arc::clone(&leases),
-            telling,
+            timeout: config.limits.request_timeout(),
+            outage: Duration::from_millis(2 * config.limits.election_ms),
+        });
+        // Watches have readers of their own, so that they do not wait behind large reads.
+        let watches = Watches::new(
+            applier.feed().clone(),
+            published,
+            ReaderPool::start(world.threads)?,
+            world.meters.watches.clone(),
+            &budgets,
+            config.limits.ends_watches,
         );
-        let stores = Arc::clone(&self.world.stores);
-        let watches = self.watches(&applier, watch_readers, &budgets);
-        Ok(Arc::new(Node {
+        let handles = Handles {
+            config,
+            world,
             own: self.own,
-            limits: self.config.limits.clone(),
-            topology: self.config.topology,
-            went_on_alone: self.went_on_alone,
-            reads,
-            leases,
-            raft,
-            proposer,
-            readers: client_readers.clone(),
-            scanners: ReaderPool::start(self.world.threads)?,
-            published: applier.published().clone(),
-            log: LogStore::new(self.log.clone(), client_readers, self.world.traces.clone()),
+            availability: Arc::new(Availability::new(self.fence.clone())),
+            log: self.log.clone(),
             applier,
             checkpoints,
             snapshots: self.sender.clone(),
-            backups: crate::request::backup::Backups::default(),
-            budgets,
-            lease_lists: tokio::sync::Semaphore::new(crate::limits::LEASE_LISTS_MAX),
-            roleless_writes: crate::request::write::Ration::default(),
-            db_size: Box::new(move || stores.live().size_bytes().unwrap_or(0)),
-            markers: self.world.markers.clone(),
-            reclaim,
-            space: self.world.space.clone(),
-            ready: watch::Sender::new(false),
-            leader_changes: AtomicU64::new(0),
-            fatal: self.world.fatal.clone(),
+            proposer: Arc::new(Proposer::new(
+                cluster.clone(),
+                forwarder.clone(),
+                &config.limits,
+                world,
+            )),
+            changes: Arc::new(MemberChanges::new(cluster.clone(), forwarder, config)),
+            cluster,
+            rounds,
+            leases,
             watches: Arc::new(watches),
-            fence: self.fence.clone(),
-            removed: Shutdown::new(),
-            presence: Presence::new(),
-            odd_members: Mutex::default(),
-            ranges: self.world.meters.reads.ranges.clone(),
-        }))
-    }
-
-    fn watches(&self, applier: &Applier, readers: ReaderPool, budgets: &Budgets) -> Watches {
-        Watches::new(
-            applier.feed().clone(),
-            applier.published().clone(),
-            readers,
-            self.world.fatal.clone(),
-            self.world.meters.watches.clone(),
             budgets,
-        )
-    }
-
-    fn proposer(&self, raft: &Raft, applier: &Applier, timeout: Duration) -> Arc<Proposer> {
-        let published = applier.published().clone();
-        let to_leader = ToLeader {
-            raft: raft.clone(),
-            peers: self.peers.clone(),
-            published: published.clone(),
-            timeout,
-            last_word: Duration::from_millis(self.config.limits.election_ms / 10),
+            readers: ReaderPool::start(world.threads)?,
+            scanners: ReaderPool::start(world.threads)?,
+            journaled: watch::Sender::new(Index(u64::MAX)),
+            odd_members: watch::Sender::default(),
+            leader_changes: Counter::default(),
         };
-        let forwarder = Forwarder::start(to_leader, &self.world.clients);
-        Arc::new(Proposer {
-            raft: raft.clone(),
-            peers: self.peers.clone(),
-            forwarder,
-            published,
-            request_bytes_max: self.config.limits.request_bytes_max,
-            rules: self.config.rules,
-            timeout,
-            space: self.world.space.clone(),
-            in_flight: Proposer::admission(),
-            counters: crate::quorum::propose::Counters::default(),
-            traces: self.world.traces.clone(),
-        })
+        Ok((handles, Queues { proposals, reads, renewals_to_leader, renewals }))
     }
 }
 
 /// Incarnations and peer URLs from the newest View.
-fn directory(applier: &Applier) -> Directory {
-    let (members, membership) = (applier.published().clone(), applier.published().clone());
+fn directory(published: &Published) -> Directory {
+    let members = published.clone();
+    let membership = published.clone();
     Directory {
         incarnation: Box::new(move |id| members.view().members().present.get(&id)?.incarnation),
         peer_urls: Box::new(move |id| membership.view().membership().1.nodes.get(&id).cloned()),

@@ -1,13 +1,28 @@
 //! The status of a member, for the Status call, metrics and health probes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_config::Topology;
 use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::{ClusterId, Index, MemberId, Revision, Term};
 use kvd_core::sessions::RequestCounts;
+use kvd_storage::space::Level;
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::watch::Counts as WatchCounts;
+use crate::apply::Applier;
+use crate::availability::Availability;
+use crate::cluster::Cluster;
+use crate::handles::Handles;
+use crate::limits::QUOTA_WARNING_PERCENT;
+use crate::quorum::propose::Proposer;
+use crate::raft::{Checkpoints, SnapshotSender};
+use crate::request::Quota;
+use crate::stores::Stores;
+use crate::watch::{Counts as WatchCounts, Watches};
 
 /// The parts of a response header besides the revision: the cluster, the member that answers, and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +40,8 @@ pub struct Header {
 pub struct Status {
     /// The response header.
     pub header: Header,
+    /// Where this member runs, if it was configured.
+    pub topology: Option<Topology>,
     /// The leader, if this member heard from it within an election timeout. openraft alone would still name a leader
     /// that died.
     pub leader: Option<MemberId>,
@@ -80,4 +97,98 @@ pub struct Status {
     pub downgrade: Option<ClusterVersion>,
     /// Every member, and whether its state is known to differ from the majority's.
     pub state_differs: BTreeMap<MemberId, bool>,
+}
+
+/// Gathers the status from the parts of a member. It changes nothing.
+pub(super) struct Monitor {
+    cluster_id: ClusterId,
+    topology: Option<Topology>,
+    quota_bytes: i64,
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    applier: Applier,
+    checkpoints: Checkpoints,
+    snapshots: SnapshotSender,
+    stores: Arc<dyn Stores>,
+    quota: Quota,
+    proposer: Arc<Proposer>,
+    watches: Arc<Watches>,
+    odd_members: watch::Receiver<BTreeSet<MemberId>>,
+    leader_changes: Counter,
+}
+
+impl Monitor {
+    pub(super) fn new(handles: &Handles<'_>) -> Self {
+        Self {
+            cluster_id: handles.own.cluster_id,
+            topology: handles.config.topology,
+            quota_bytes: handles.config.limits.quota_bytes,
+            cluster: handles.cluster.clone(),
+            availability: Arc::clone(&handles.availability),
+            applier: handles.applier.clone(),
+            checkpoints: handles.checkpoints.clone(),
+            snapshots: handles.snapshots.clone(),
+            stores: Arc::clone(&handles.world.stores),
+            quota: Quota::new(handles),
+            proposer: Arc::clone(&handles.proposer),
+            watches: Arc::clone(&handles.watches),
+            odd_members: handles.odd_members.subscribe(),
+            leader_changes: handles.leader_changes.clone(),
+        }
+    }
+
+    pub(super) fn header(&self) -> Header {
+        let raft = &self.cluster.raft;
+        Header { cluster_id: self.cluster_id, member_id: raft.own_id(), term: raft.term() }
+    }
+
+    pub(super) fn is_disk_nearly_full(&self) -> bool {
+        self.quota.disk() < Level::Plenty
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let view = self.cluster.view();
+        let own_id = self.cluster.own_id();
+        let voters = &view.membership().1.voters;
+        let (proposals_pending, proposals_failed) = self.proposer.counts();
+        let votes = voters.iter().any(|voters| voters.contains(&own_id));
+        let own = view.members().present.get(&own_id);
+        let awaits_vote = own.is_some_and(|own| own.seat_reserved);
+        let differs = |id: &MemberId| match *id == own_id {
+            true => self.availability.fence().is_raised(),
+            false => self.odd_members.borrow().contains(id),
+        };
+        Status {
+            header: self.header(),
+            topology: self.topology,
+            leader: self.cluster.leader(),
+            committed: self.cluster.raft.committed(),
+            applied: view.at().index,
+            last: self.cluster.raft.last(),
+            purged: self.cluster.raft.purged(),
+            checkpoint: self.checkpoints.last().map_or(Index(0), |meta| meta.applied.index),
+            revision: view.revision(),
+            is_learner: !votes && !awaits_vote,
+            // Tools divide by these, so neither is ever zero. What is in use is part of what is allocated.
+            db_size: self.stores.live().size_bytes().unwrap_or(0).max(view.in_use_bytes()).max(1),
+            db_size_in_use: view.in_use_bytes().max(1),
+            quota_bytes: self.quota_bytes,
+            is_quota_nearly_used: self.quota.is_used(&view, QUOTA_WARNING_PERCENT),
+            is_disk_nearly_full: self.is_disk_nearly_full(),
+            ready: self.availability.is_ready(),
+            leader_changes: self.leader_changes.get(),
+            proposals_pending,
+            proposals_failed,
+            snapshot_sent_bytes: self.snapshots.sent_bytes(),
+            compaction_waited: self.applier.pins().waited(Instant::now()),
+            alarms: view.alarms().clone(),
+            compacted: view.compacted(),
+            keys: view.count(),
+            cluster_version: view.cluster_version(),
+            watches: self.watches.counts(),
+            requests: view.request_counts(),
+            downgrade: view.downgrade(),
+            state_differs: view.membership().1.nodes.keys().map(|id| (*id, differs(id))).collect(),
+        }
+    }
 }

@@ -25,14 +25,16 @@ use tonic::{Status, Streaming};
 
 use crate::agreement::verdict::disputed;
 use crate::apply::Applier;
+use crate::cluster::Cluster;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
 use crate::leases::Leases;
 use crate::peer::identity::{Identity, PROTOCOL, PeerCaller};
 use crate::peer::{identity, line, wire};
+use crate::quorum::members::MemberChanges;
 use crate::quorum::progress;
 use crate::quorum::propose::Proposer;
-use crate::raft::{Incoming, Raft, SnapshotSender};
+use crate::raft::{Incoming, SnapshotSender};
 use crate::{agreement, raft};
 
 /// The error of a member whose fence is raised: it sends nothing that comes from its state.
@@ -66,12 +68,14 @@ struct Alone {
     members: BTreeSet<MemberId>,
 }
 
-struct Running {
-    raft: Raft,
-    proposer: Arc<Proposer>,
-    leases: Arc<Leases>,
+/// The parts of a member that exist once consensus runs.
+pub(crate) struct Running {
+    pub(crate) cluster: Cluster,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) changes: Arc<MemberChanges>,
+    pub(crate) leases: Arc<Leases>,
     /// How long the other members may take to report their state hashes before this member accepts a snapshot.
-    telling: Duration,
+    pub(crate) hashes_timeout: Duration,
 }
 
 impl PeerSide {
@@ -99,24 +103,18 @@ impl PeerSide {
     /// Notes that a member closed its stream of entries or heartbeats.
     pub fn hang_up(&self, member: MemberId) {
         if let Some(running) = self.running.get() {
-            running.raft.hang_up(member);
+            running.cluster.raft.hang_up(member);
         }
     }
 
-    /// The state is open, so peers can fetch it.
+    /// Begins to serve the calls that need the state.
     pub(crate) fn serve_state(&self, applier: Applier) {
-        let _set_twice = self.state.set(applier);
+        assert!(self.state.set(applier).is_ok(), "a process opens its state once");
     }
 
-    /// Consensus runs, so calls that need it are served.
-    pub(crate) fn serve_consensus(
-        &self,
-        raft: Raft,
-        proposer: Arc<Proposer>,
-        leases: Arc<Leases>,
-        telling: Duration,
-    ) {
-        let _set_twice = self.running.set(Running { raft, proposer, leases, telling });
+    /// Begins to serve the calls that need consensus.
+    pub(crate) fn serve_consensus(&self, running: Running) {
+        assert!(self.running.set(running).is_ok(), "a process starts consensus once");
     }
 
     /// Checks the caller's identity.
@@ -149,7 +147,9 @@ impl PeerSide {
     pub fn peer_urls(&self) -> Vec<(MemberId, Vec<String>)> {
         let view = self.state.get().map(|state| state.published().view());
         let applied = view.iter().flat_map(|view| view.membership().1.nodes.clone());
-        applied.chain(self.running.get().into_iter().flat_map(|it| it.raft.peer_urls())).collect()
+        applied
+            .chain(self.running.get().into_iter().flat_map(|it| it.cluster.raft.peer_urls()))
+            .collect()
     }
 
     /// Checks the caller's identity, except for its data directory: a greeting peer asks for exactly that.
@@ -165,11 +165,12 @@ impl PeerSide {
         if let Some(running) = running {
             // Some greetings of earlier releases have no version.
             if request.protocol_major == PROTOCOL.0 {
-                running.proposer.peers.heard_version(caller.member_id, request.protocol_minor);
+                running.cluster.peers.heard_version(caller.member_id, request.protocol_minor);
             }
-            running.proposer.peers.heard_at(caller.member_id, request.peer_urls);
+            running.cluster.peers.heard_at(caller.member_id, request.peer_urls);
         }
-        let acknowledged = running.and_then(|own| own.raft.acknowledged_by(caller.member_id));
+        let acknowledged =
+            running.and_then(|own| own.cluster.raft.acknowledged_by(caller.member_id));
         peer::HelloReply {
             protocol_major: PROTOCOL.0,
             protocol_minor: PROTOCOL.1,
@@ -197,12 +198,12 @@ impl PeerSide {
             self.parts.fatal.raise(fork.to_string());
             return Err(Status::failed_precondition(fork.to_string()));
         }
-        self.running()?.raft.serve_append(request).await
+        self.running()?.cluster.raft.serve_append(request).await
     }
 
     /// Serves a candidate's request for a vote.
     pub async fn vote(&self, request: peer::VoteRequest) -> Result<peer::VoteReply, Status> {
-        self.running()?.raft.serve_vote(request).await
+        self.running()?.cluster.raft.serve_vote(request).await
     }
 
     /// Serves the leader's offer to hand leadership to this member.
@@ -213,7 +214,7 @@ impl PeerSide {
         if self.parts.fence.is_raised() {
             return Ok(peer::TransferLeaderReply { refused: DIVERGED.to_owned() });
         }
-        self.running()?.raft.serve_transfer(request).await
+        self.running()?.cluster.raft.serve_transfer(request).await
     }
 
     /// Serves proposals that a follower forwards.
@@ -221,15 +222,9 @@ impl PeerSide {
         &self,
         request: peer::ProposeRequest,
     ) -> Result<peer::ProposeReply, Status> {
-        if self.parts.fence.is_raised() {
-            return Err(Status::failed_precondition(DIVERGED));
-        }
+        self.check_fence()?;
         let reply = self.running()?.proposer.serve(request).await?;
-        if self.parts.fence.is_raised() {
-            // The proposals may have been applied, but answers from a wrong state are not sent.
-            return Err(Status::unavailable(DIVERGED));
-        }
-        Ok(reply)
+        self.unless_fenced(reply)
     }
 
     /// Serves a change of the membership that a follower forwards.
@@ -237,22 +232,15 @@ impl PeerSide {
         &self,
         request: peer::ChangeMembersRequest,
     ) -> Result<peer::Outcome, Status> {
-        if self.parts.fence.is_raised() {
-            return Err(Status::failed_precondition(DIVERGED));
-        }
-        let reply = self.running()?.proposer.serve_change(request).await?;
-        if self.parts.fence.is_raised() {
-            return Err(Status::unavailable(DIVERGED));
-        }
-        Ok(reply)
+        self.check_fence()?;
+        let reply = self.running()?.changes.serve_change(request).await?;
+        self.unless_fenced(reply)
     }
 
     /// The members of the cluster, for a member that is about to join.
     pub fn members(&self) -> Result<peer::MembersReply, Status> {
         let applier = self.state.get().ok_or_else(starting)?;
-        if self.parts.fence.is_raised() {
-            return Err(Status::failed_precondition(DIVERGED));
-        }
+        self.check_fence()?;
         let view = applier.published().view();
         let info = |(id, member): (&MemberId, &Member)| peer::MemberInfo {
             member_id: id.0,
@@ -267,9 +255,7 @@ impl PeerSide {
     /// Tells a follower how much of the log each member has.
     pub fn progress(&self) -> Result<ProgressReply, Status> {
         let running = self.running()?;
-        let applier = self.state.get().ok_or_else(starting)?;
-        let told =
-            progress::seen(&running.raft, &applier.published().view(), &self.parts.snapshot_sender);
+        let told = progress::seen(&running.cluster, &self.parts.snapshot_sender);
         told.ok_or_else(|| Status::unavailable("this member does not lead"))
     }
 
@@ -279,7 +265,7 @@ impl PeerSide {
         caller: MemberId,
         request: peer::ReadIndexRequest,
     ) -> Result<peer::ReadIndexReply, Status> {
-        let index = self.running()?.raft.serve_read_index(caller, request).await;
+        let index = self.running()?.cluster.raft.serve_read_index(caller, request).await;
         Ok(peer::ReadIndexReply { index: index.map_or(0, |index| index.0) })
     }
 
@@ -336,7 +322,7 @@ impl PeerSide {
     ) -> Result<peer::InstallSnapshotReply, Status> {
         let incoming = Incoming::begin(stream).await?;
         self.ensure_undisputed(leader, incoming.members()).await?;
-        self.running()?.raft.serve_snapshot(incoming).await
+        self.running()?.cluster.raft.serve_snapshot(incoming).await
     }
 
     /// Refuses the leader's state while another member's differs from it and no majority decides which one is right: by
@@ -349,10 +335,12 @@ impl PeerSide {
     ) -> Result<(), Status> {
         let running = self.running()?;
         let applier = self.state.get().ok_or_else(starting)?;
-        let (peers, own) = (&running.proposer.peers, self.parts.own.member_id);
+        let peers = &running.cluster.peers;
+        let own = self.parts.own.member_id;
         let nodes = members.nodes.clone();
         let told =
-            agreement::hear(peers, own, nodes, applier, &self.parts.fence, running.telling).await;
+            agreement::hear(peers, own, nodes, applier, &self.parts.fence, running.hashes_timeout)
+                .await;
         if !told.contains_key(&leader) {
             return Err(Status::unavailable(format!(
                 "{leader} does not answer with its state hashes"
@@ -374,9 +362,7 @@ impl PeerSide {
     ) -> Result<Pin<Box<dyn Stream<Item = Result<peer::SnapshotChunk, Status>> + Send>>, Status>
     {
         let applier = self.state.get().ok_or_else(starting)?;
-        if self.parts.fence.is_raised() {
-            return Err(Status::failed_precondition(DIVERGED));
-        }
+        self.check_fence()?;
         let capture =
             applier.capture().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let at = capture.meta().applied.index;
@@ -397,7 +383,21 @@ impl PeerSide {
 
     /// The point from which an incremental snapshot could extend this member's state.
     pub fn snapshot_base(&self) -> Result<peer::SnapshotBaseReply, Status> {
-        Ok(self.running()?.raft.serve_snapshot_base())
+        Ok(self.running()?.cluster.raft.serve_snapshot_base())
+    }
+
+    /// Refuses a call that needs the state, if that is wrong. The code tells the caller that nothing was done.
+    fn check_fence(&self) -> Result<(), Status> {
+        if self.parts.fence.is_raised() {
+            Err(Status::failed_precondition(DIVERGED))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Keeps back a reply from a wrong state. The code tells the caller that its request may have been applied.
+    fn unless_fenced<T>(&self, reply: T) -> Result<T, Status> {
+        if self.parts.fence.is_raised() { Err(Status::unavailable(DIVERGED)) } else { Ok(reply) }
     }
 
     fn running(&self) -> Result<&Running, Status> {

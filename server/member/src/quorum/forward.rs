@@ -9,19 +9,21 @@ mod line;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kvd_core::codec;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Outcome;
 use kvd_proto::peer::{self, ChangeMembersRequest};
-use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use self::line::Line;
 use super::attempt::Attempt;
 use crate::apply::Published;
+use crate::cluster::Cluster;
+use crate::config::NodeLimits;
 use crate::error::Unavailable;
 use crate::limits::{FORWARD_BYTES_MAX, FORWARD_PROPOSALS_MAX};
 use crate::peer::pool::{CallError, Peers, within};
@@ -29,19 +31,20 @@ use crate::raft::{Leadership, Raft};
 
 /// Calls the leader.
 #[derive(Clone)]
-pub(crate) struct ToLeader {
-    pub(crate) raft: Raft,
-    pub(crate) peers: Peers,
-    pub(crate) published: Published,
+struct ToLeader {
+    raft: Raft,
+    peers: Peers,
+    published: Published,
     /// How long to wait for an answer.
-    pub(crate) timeout: Duration,
+    timeout: Duration,
     /// How long to wait for the old leader's answer once another member leads; it still answers if it handed leadership
     /// over. Without this limit, a write whose leader fell silent would wait for its whole timeout, although its
     /// outcome is unknown either way.
-    pub(crate) last_word: Duration,
+    last_word: Duration,
 }
 
 /// Forwards what this member's clients propose.
+#[derive(Clone)]
 pub(crate) struct Forwarder {
     to_leader: ToLeader,
     queue: mpsc::Sender<Handed>,
@@ -54,12 +57,14 @@ struct Handed {
 }
 
 impl Forwarder {
-    /// Starts the task that gathers proposals, on the main runtime. Waking the callers is cheap there, unless clients
-    /// have threads of their own.
-    pub(crate) fn start(to_leader: ToLeader, clients: &Handle) -> Self {
+    /// Also returns the task that gathers proposals.
+    pub(crate) fn new(cluster: Cluster, limits: &NodeLimits) -> (Self, BoxFuture<'static, ()>) {
+        let Cluster { raft, peers, published } = cluster;
+        let last_word = Duration::from_millis(limits.election_ms / 10);
+        let to_leader =
+            ToLeader { raft, peers, published, timeout: limits.request_timeout(), last_word };
         let (queue, handed) = mpsc::channel(FORWARD_PROPOSALS_MAX);
-        clients.spawn(gather(to_leader.clone(), handed));
-        Self { to_leader, queue }
+        (Self { to_leader: to_leader.clone(), queue }, Box::pin(gather(to_leader, handed)))
     }
 
     /// Has the leader append a proposal, and waits until its outcome is visible here too.
@@ -147,16 +152,18 @@ impl ToLeader {
         // that they are woken once. Each caller has an earlier deadline than this one.
         let last = attempts.iter().filter_map(applied_at).max().unwrap_or_default();
         let visible = timeout(self.timeout, self.published.visible(last));
-        tokio::select! {
+        let failed = tokio::select! {
             biased;
-            _callers_have_deadlines = visible => {}
+            // After a standstill of the process, this deadline may be noticed before those of the callers.
+            visible = visible => visible.err().map(|_elapsed| Unavailable::Timeout),
             // The rest will never be visible here, because the others send no entries to a removed member.
-            () = self.peers.told_removed() => {
-                let applied = self.published.applied();
-                for attempt in &mut attempts {
-                    if applied_at(attempt).is_some_and(|at| at > applied) {
-                        *attempt = Attempt::Refused(Unavailable::Stopped);
-                    }
+            () = self.peers.told_removed() => Some(Unavailable::Stopped),
+        };
+        if let Some(reason) = failed {
+            let applied = self.published.applied();
+            for attempt in &mut attempts {
+                if applied_at(attempt).is_some_and(|at| at > applied) {
+                    *attempt = Attempt::Refused(reason);
                 }
             }
         }

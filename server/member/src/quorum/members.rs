@@ -1,12 +1,11 @@
 //! Changes of the cluster's membership, planned by the leader. Each change is one entry, and a new voter votes only
 //! once it has caught up: a voter that must agree before it has started would block the cluster for ever.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::excess::check_members;
-use kvd_core::ids::{Index, MemberId};
-use kvd_core::members::{MemberChange, Refused};
+use kvd_core::ids::MemberId;
+use kvd_core::members::{MemberChange, Refused, Rules};
 use kvd_core::outcome::Applied;
 use kvd_core::tables::Members;
 use kvd_proto::peer::change_members_request::Change;
@@ -16,78 +15,72 @@ use kvd_proto::peer::{AddMember, ChangeMembersRequest, Outcome, UpdateMember};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::attempt::Attempt;
-use super::propose::{Proposer, refusal};
+use super::attempt::{Attempt, timed_out, until_applied};
+use super::forward::Forwarder;
+use super::propose::refusal;
+use crate::cluster::Cluster;
+use crate::config::MemberConfig;
 use crate::error::{RequestError, Unavailable};
-use crate::node::Node;
-use crate::raft::Leadership;
-use crate::shutdown::Shutdown;
 
-/// A new voter has caught up if it lacks at most this many entries. It gets them within milliseconds, and until then it
-/// cannot vote against another member.
-const CAUGHT_UP: u64 = 1_000;
+/// Pause before a leader checks again whether enough members answer.
+const RETRY: Duration = Duration::from_millis(100);
 
-/// How often a leader checks whether a new voter has caught up.
-const LOOK: Duration = Duration::from_millis(100);
+/// Changes the membership for this member's clients, and for the other members' clients when this member leads.
+pub(crate) struct MemberChanges {
+    cluster: Cluster,
+    forwarder: Forwarder,
+    rules: Rules,
+    /// How long a request may take.
+    timeout: Duration,
+}
 
-impl Node {
+impl MemberChanges {
+    pub(crate) fn new(cluster: Cluster, forwarder: Forwarder, config: &MemberConfig) -> Self {
+        Self { cluster, forwarder, rules: config.rules, timeout: config.limits.request_timeout() }
+    }
+
     /// Has the leader make a change, and returns the members after it.
-    pub(crate) async fn changed_members(
-        &self,
-        change: MemberChange,
-    ) -> Result<Members, RequestError> {
-        check_members(&self.view(), &change)?;
-        let (proposer, own) = (&self.proposer, self.own.member_id);
-        let (deadline, before) = (Instant::now() + proposer.timeout, proposer.raft.leader());
-        let applied = proposer.until_applied(deadline, || proposer.change(&change)).await?;
-        let leaves = change == MemberChange::Remove(own);
-        // The other members do not send the entry to a removed member, so it never becomes visible here.
+    pub(crate) async fn change(&self, change: MemberChange) -> Result<Members, RequestError> {
+        let cluster = &self.cluster;
+        check_members(&cluster.view(), &change)?;
+        let deadline = Instant::now() + self.timeout;
+        let before = cluster.raft.leader();
+        let applied = until_applied(cluster, deadline, || self.attempt(&change)).await?;
+        let leaves = change == MemberChange::Remove(cluster.own_id());
+        // The other members send no entries to a removed member, so it never sees the entry.
         if !leaves {
-            proposer.until_visible(applied.log_id.index, deadline, before).await?;
+            tokio::select! {
+                biased;
+                visible = timeout_at(deadline, cluster.published.visible(applied.log_id.index)) => {
+                    visible.map_err(|_elapsed| timed_out(cluster, before))?;
+                }
+                () = cluster.peers.told_removed() => return Err(Unavailable::Stopped.into()),
+            }
         }
         applied.outcome?;
-        let mut members = self.view().members().clone();
+        let mut members = cluster.view().members().clone();
         if leaves {
-            members.present.remove(&own);
+            members.present.remove(&cluster.own_id());
         }
         Ok(members)
     }
-}
 
-impl Proposer {
-    async fn change(&self, change: &MemberChange) -> Attempt {
-        match self.raft.leader() {
+    async fn attempt(&self, change: &MemberChange) -> Attempt {
+        match self.cluster.raft.leader() {
             None => Attempt::NotAppended,
-            Some(led) if led.leader == self.raft.own_id() => self.change_here(change).await,
+            Some(led) if led.leader == self.cluster.own_id() => self.change_here(change).await,
             Some(led) => self.forwarder.change(led, to_request(change)).await,
-        }
-    }
-
-    /// Waits until an entry is visible here.
-    async fn until_visible(
-        &self,
-        index: Index,
-        deadline: Instant,
-        before: Option<Leadership>,
-    ) -> Result<(), Unavailable> {
-        tokio::select! {
-            biased;
-            visible = timeout_at(deadline, self.published.visible(index)) => {
-                visible.map_err(|_elapsed| self.timed_out(before))
-            }
-            // The entry will never be visible here, because the others send no entries to a removed member.
-            () = self.peers.told_removed() => Err(Unavailable::Stopped),
         }
     }
 
     /// Makes the change, as the leader. A new leader has not heard from every member yet, so if too few seem to answer,
     /// it checks again for up to an election timeout.
     pub(crate) async fn change_here(&self, change: &MemberChange) -> Attempt {
-        let patience = Instant::now() + self.raft.round_timeout();
+        let deadline = Instant::now() + self.cluster.raft.round_timeout();
         loop {
             match self.change_once(change).await {
-                Attempt::Refused(Unavailable::Unhealthy) if Instant::now() < patience => {
-                    tokio::time::sleep(LOOK).await;
+                Attempt::Refused(Unavailable::Unhealthy) if Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY).await;
                 }
                 ended => return ended,
             }
@@ -96,10 +89,11 @@ impl Proposer {
 
     /// Plans the change on top of all earlier changes, and proposes it.
     async fn change_once(&self, change: &MemberChange) -> Attempt {
-        let Some(index) = self.raft.read_index().await else { return Attempt::NotAppended };
-        let view = self.published.at_least(index).await;
+        let Some(index) = self.cluster.raft.read_index().await else { return Attempt::NotAppended };
+        let view = self.cluster.published.at_least(index).await;
         let membership = view.membership();
-        let plan = change.plan(view.members(), &membership.1, self.rules, &self.raft.seen());
+        let plan =
+            change.plan(view.members(), &membership.1, self.rules, &self.cluster.raft.seen());
         let plan = match plan {
             Ok(plan) => plan,
             Err(Refused::Rejected(rejection)) => {
@@ -107,19 +101,19 @@ impl Proposer {
             }
             Err(Refused::Unhealthy) => return Attempt::Refused(Unavailable::Unhealthy),
         };
-        if *change == MemberChange::Remove(self.raft.own_id()) {
+        if *change == MemberChange::Remove(self.cluster.own_id()) {
             return self.leave_lead().await;
         }
-        self.raft.change_membership(membership, plan).await.into()
+        self.cluster.raft.change_membership(membership, plan).await.into()
     }
 
     /// A leader that is to be removed hands leadership over first, and the next leader removes it. So the cluster
     /// always has a leader.
     async fn leave_lead(&self) -> Attempt {
-        let Some(target) = self.raft.transfer_targets().into_iter().next() else {
+        let Some(target) = self.cluster.raft.transfer_targets().into_iter().next() else {
             return Attempt::Refused(Unavailable::Unhealthy);
         };
-        if let Err(error) = self.raft.hand_over(target).await {
+        if let Err(error) = self.cluster.raft.hand_over(target).await {
             tracing::warn!(%error, %target, "this leader is to be removed, but could not hand over leadership");
         }
         Attempt::NotAppended
@@ -139,44 +133,6 @@ impl Proposer {
             Attempt::Refused(_) | Attempt::Unknown => Reply::Unknown(true),
         };
         Ok(Outcome { result: Some(reply) })
-    }
-}
-
-/// As leader, lets members that were added as voters vote once they have caught up.
-pub(crate) async fn seat_members(node: Arc<Node>, shutdown: Shutdown) {
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
-            () = shutdown.begun() => return,
-        }
-        let Some(member) = node.caught_up() else { continue };
-        match node.proposer.change_here(&MemberChange::Seat(member)).await {
-            Attempt::Applied(applied) if applied.outcome.is_ok() => {
-                tracing::info!(%member, "has caught up and votes");
-            }
-            // The next round tries again, unless another leader has done it.
-            _ => tracing::debug!(%member, "does not vote yet"),
-        }
-    }
-}
-
-impl Node {
-    /// A member that was added as a voter, does not vote yet, and has caught up.
-    fn caught_up(&self) -> Option<MemberId> {
-        self.raft.own_leadership()?;
-        let view = self.view();
-        let mut waiting = view.members().present.iter().filter(|(_, member)| {
-            // A member that never published itself may have been stopped again. As a voter it would cost the others
-            // their majority.
-            member.seat_reserved && member.incarnation.is_some()
-        });
-        let (connected, followers) = (self.raft.seen().connected, self.raft.followers());
-        let last = self.raft.last().0;
-        let ready = waiting.find(|(id, _)| {
-            let matched = followers.get(id).and_then(|follower| follower.matched);
-            connected.contains(id) && matched.is_some_and(|at| last - last.min(at.0) <= CAUGHT_UP)
-        });
-        ready.map(|(id, _)| *id)
     }
 }
 

@@ -5,40 +5,36 @@ use std::sync::atomic::Ordering;
 
 use kvd_core::ids::MemberId;
 use kvd_core::tables::Member;
-use kvd_core::view::View;
 use kvd_proto::members::{MemberProgress, Part, ProgressReply, ProgressRequest, Snapshot};
 
+use crate::cluster::Cluster;
 use crate::error::Unavailable;
-use crate::node::Node;
 use crate::peer::pool::within;
-use crate::raft::{Raft, SnapshotSender};
-
-impl Node {
-    /// How much of the log each member has; `None` unless this member leads.
-    pub fn progress_seen_here(&self) -> Option<ProgressReply> {
-        seen(&self.raft, &self.view(), &self.snapshots)
-    }
-}
+use crate::raft::SnapshotSender;
 
 /// Asks the leader how much of the log each member has.
-pub(crate) async fn ask(node: &Node) -> Result<ProgressReply, Unavailable> {
-    let leader = node.leader().ok_or(Unavailable::NoLeader)?;
-    if leader == node.own.member_id {
-        return node.progress_seen_here().ok_or(Unavailable::LeaderChanged);
+pub(crate) async fn ask(
+    cluster: &Cluster,
+    snapshots: &SnapshotSender,
+) -> Result<ProgressReply, Unavailable> {
+    let leader = cluster.leader().ok_or(Unavailable::NoLeader)?;
+    if leader == cluster.own_id() {
+        return seen(cluster, snapshots).ok_or(Unavailable::LeaderChanged);
     }
-    let (peers, limit) = (&node.proposer.peers, node.raft.round_timeout());
-    let mut client = peers.client_of(leader);
-    let reply = within(limit, client.progress(peers.request(leader, ProgressRequest {}))).await;
-    reply.map_err(|error| {
+    let request = cluster.peers.request(leader, ProgressRequest {});
+    let mut client = cluster.peers.client_of(leader);
+    within(cluster.raft.round_timeout(), client.progress(request)).await.map_err(|error| {
         tracing::debug!(%error, %leader, "the leader did not report the members' progress");
         Unavailable::NoLeader
     })
 }
 
 /// How much of the log each member has, as this leader sees it; `None` if this member does not lead.
-pub(crate) fn seen(raft: &Raft, view: &View, snapshots: &SnapshotSender) -> Option<ProgressReply> {
-    let leader = raft.own_leadership()?.leader;
-    let (last, followers, transfers) = (raft.last(), raft.followers(), snapshots.on_their_way());
+pub(crate) fn seen(cluster: &Cluster, snapshots: &SnapshotSender) -> Option<ProgressReply> {
+    let leader = cluster.raft.own_leadership()?.leader;
+    let last = cluster.raft.last();
+    let followers = cluster.raft.followers();
+    let transfers = snapshots.on_their_way();
     let progress = |(id, member): (&MemberId, &Member)| {
         let follower = followers.get(id);
         let (matched, silent) = match *id == leader {
@@ -58,7 +54,7 @@ pub(crate) fn seen(raft: &Raft, view: &View, snapshots: &SnapshotSender) -> Opti
             }),
         }
     };
-    let members = view.members().present.iter().map(progress).collect();
+    let members = cluster.view().members().present.iter().map(progress).collect();
     Some(ProgressReply { leader: leader.0, last: last.0, members })
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_core::codec;
 use kvd_core::command::Proposal;
-use kvd_core::members::Rules;
+use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::{Applied, Rejection};
 use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Reply;
@@ -22,42 +22,30 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
-use super::attempt::Attempt;
+use super::attempt::until_applied;
 use super::forward::Forwarder;
-use crate::apply::Published;
 use crate::budget::holding;
+use crate::cluster::Cluster;
+use crate::config::{NodeLimits, World};
 use crate::error::{RequestError, Unavailable};
 use crate::limits::{APPLY_GAP_MAX, PEER_MESSAGE_BYTES_MAX, PROPOSAL_BYTES_IN_FLIGHT_MAX};
-use crate::peer::pool::Peers;
-use crate::raft::{Leadership, Raft, WriteError};
-
-/// Pause before a proposal that no log has is tried again, unless leadership changes sooner.
-const RETRY: Duration = Duration::from_millis(10);
+use crate::raft::WriteError;
 
 /// Proposes on behalf of this member's clients, and of the other members' clients when this member leads.
 pub(crate) struct Proposer {
-    pub(crate) raft: Raft,
-    pub(crate) peers: Peers,
-    pub(crate) forwarder: Forwarder,
-    pub(crate) published: Published,
+    cluster: Cluster,
+    forwarder: Forwarder,
     /// The most bytes of an encoded proposal; etcd's `--max-request-bytes`.
-    pub(crate) request_bytes_max: usize,
-    /// Which changes of the membership are allowed.
-    pub(crate) rules: Rules,
-    /// How long a request may take: 5 s and two election timeouts, etcd's ReqTimeout.
-    pub(crate) timeout: Duration,
+    request_bytes_max: usize,
+    /// How long a request may take.
+    timeout: Duration,
     /// How much free space this member's disk has.
-    pub(crate) space: watch::Receiver<Level>,
-    pub(crate) in_flight: Semaphore,
-    pub(crate) counters: Counters,
-    pub(crate) traces: Traces,
-}
-
-/// Counts proposals, for the metrics.
-#[derive(Default)]
-pub(crate) struct Counters {
-    pub(crate) pending: AtomicU64,
-    pub(crate) failed: AtomicU64,
+    space: watch::Receiver<Level>,
+    /// Limits the bytes of proposals in flight.
+    in_flight: Semaphore,
+    pending: AtomicU64,
+    failed: AtomicU64,
+    traces: Traces,
 }
 
 /// Counts one proposal as pending until it is answered or its client gives up.
@@ -77,9 +65,28 @@ impl Drop for Pending<'_> {
 }
 
 impl Proposer {
-    /// Limits the bytes of proposals in flight.
-    pub(crate) fn admission() -> Semaphore {
-        Semaphore::new(PROPOSAL_BYTES_IN_FLIGHT_MAX)
+    pub(crate) fn new(
+        cluster: Cluster,
+        forwarder: Forwarder,
+        limits: &NodeLimits,
+        world: &World,
+    ) -> Self {
+        Self {
+            cluster,
+            forwarder,
+            request_bytes_max: limits.request_bytes_max,
+            timeout: limits.request_timeout(),
+            space: world.space.clone(),
+            in_flight: Semaphore::new(PROPOSAL_BYTES_IN_FLIGHT_MAX),
+            pending: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            traces: world.traces.clone(),
+        }
+    }
+
+    /// The number of proposals that wait for their outcome, and the number that have failed.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        (self.pending.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed))
     }
 
     /// Encodes a proposal, unless it is too large.
@@ -94,13 +101,18 @@ impl Proposer {
     /// Proposes a command, and waits until its result is visible here. A command with a request id is applied once,
     /// however often it is proposed.
     pub(crate) async fn propose(&self, proposal: Bytes) -> Result<Applied, RequestError> {
-        let pending = Pending::new(&self.counters.pending);
+        let pending = Pending::new(&self.pending);
         let result = self.propose_encoded(proposal).await;
         drop(pending);
         if result.is_err() {
-            self.counters.failed.fetch_add(1, Ordering::Relaxed);
+            self.failed.fetch_add(1, Ordering::Relaxed);
         }
         let applied = result?;
+        debug_assert!(
+            applied.log_id.index <= self.cluster.published.applied()
+                || active(Mutant::AnswerBeforeVisible),
+            "a write is answered before it can be read on this member"
+        );
         match applied.outcome {
             Err(rejection) => Err(rejection.into()),
             Ok(_) => Ok(applied),
@@ -113,35 +125,7 @@ impl Proposer {
         let _permit = timeout_at(deadline, self.permit(proposal.len()))
             .await
             .map_err(|_elapsed| Unavailable::TooManyRequests)??;
-        self.until_applied(deadline, || self.forwarder.propose(proposal.clone())).await
-    }
-
-    /// Repeats the attempt until the leader has applied the request.
-    pub(crate) async fn until_applied<A: Future<Output = Attempt>>(
-        &self,
-        deadline: Instant,
-        attempt: impl Fn() -> A,
-    ) -> Result<Applied, Unavailable> {
-        let (before, mut changes) = (self.raft.leader(), None);
-        loop {
-            match timeout_at(deadline, attempt()).await {
-                Ok(Attempt::Applied(applied)) => return Ok(applied),
-                Ok(Attempt::Unknown) => return Err(Unavailable::TimeoutLeaderFail),
-                Ok(Attempt::Refused(unavailable)) => return Err(unavailable),
-                Ok(Attempt::NotAppended) if self.peers.is_removed() => {
-                    return Err(Unavailable::Stopped);
-                }
-                Ok(Attempt::NotAppended) => {}
-                Err(_elapsed) => return Err(self.timed_out(before)),
-            }
-            // A change of leadership is the usual reason to try again; the timeout covers other reasons.
-            let changes = changes.get_or_insert_with(|| self.raft.leadership_changes());
-            let _sooner = Box::pin(timeout(RETRY, changes.changed())).await;
-            // This check comes last: an attempt without enough time left would be reported as one that a log may have.
-            if Instant::now() + RETRY >= deadline {
-                return Err(Unavailable::DeadlineExceeded);
-            }
-        }
+        until_applied(&self.cluster, deadline, || self.forwarder.propose(proposal.clone())).await
     }
 
     /// Answers a member that forwarded proposals. Only the leader does this; it never forwards them again.
@@ -177,7 +161,7 @@ impl Proposer {
     pub(crate) async fn finish(&self) {
         let all = self.permit(PROPOSAL_BYTES_IN_FLIGHT_MAX);
         // Without a majority there is no answer, so the wait is limited.
-        let _answered = timeout(self.raft.round_timeout(), all).await;
+        let _answered = timeout(self.cluster.raft.round_timeout(), all).await;
         self.in_flight.close();
     }
 
@@ -189,7 +173,7 @@ impl Proposer {
         let Ok(_permit) = self.permit(proposals.iter().map(Bytes::len).sum()).await else {
             return refuse(Reason::Stopped);
         };
-        let written = self.raft.write(proposals).await.into_iter();
+        let written = self.cluster.raft.write(proposals).await.into_iter();
         let outcomes = written.map(|written| match written {
             Ok(applied) => outcome_of(&applied),
             Err(WriteError::NotAppended) => refusal(Reason::NotLeader),
@@ -200,7 +184,8 @@ impl Proposer {
 
     /// Refuses if too many entries are committed but not applied: another one would only wait longer.
     fn check_gap(&self) -> Result<(), Unavailable> {
-        let gap = self.raft.committed().0.saturating_sub(self.published.applied().0);
+        let gap =
+            self.cluster.raft.committed().0.saturating_sub(self.cluster.published.applied().0);
         if gap > APPLY_GAP_MAX { Err(Unavailable::TooManyRequests) } else { Ok(()) }
     }
 
@@ -208,18 +193,9 @@ impl Proposer {
         let bytes = u32::try_from(bytes.min(PROPOSAL_BYTES_IN_FLIGHT_MAX)).unwrap_or(u32::MAX);
         self.in_flight.acquire_many(bytes).await.map_err(|_closed| Unavailable::Stopped)
     }
-
-    /// Which of etcd's three timeout errors fits. Clients tell errors by their text.
-    pub(crate) fn timed_out(&self, before: Option<Leadership>) -> Unavailable {
-        match (before, self.raft.leader()) {
-            (_, None) => Unavailable::TimeoutConnectionLost,
-            (before, now) if before != now => Unavailable::TimeoutLeaderFail,
-            _ => Unavailable::Timeout,
-        }
-    }
 }
 
-pub(crate) fn refusal(reason: Reason) -> Outcome {
+pub(super) fn refusal(reason: Reason) -> Outcome {
     Outcome { result: Some(Reply::NotAppended(NotAppended { reason: reason.into() })) }
 }
 

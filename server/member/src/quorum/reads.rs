@@ -7,14 +7,15 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::ReadIndexRequest;
 use kvd_telemetry::metrics::ReadMeters;
-use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use crate::cluster::Cluster;
 use crate::error::Unavailable;
 use crate::peer::link::LeaderLink;
 use crate::peer::pool::Peers;
@@ -39,13 +40,12 @@ pub(crate) struct ReadRounds {
 }
 
 impl ReadRounds {
-    /// Starts the task that runs the rounds, on the main runtime. Waking the readers is cheap there, unless clients have
-    /// threads of their own.
-    pub(crate) fn start(raft: Raft, peers: Peers, meters: ReadMeters, clients: &Handle) -> Self {
+    /// Also returns the task that runs the rounds.
+    pub(crate) fn new(cluster: Cluster, meters: ReadMeters) -> (Self, BoxFuture<'static, ()>) {
+        let Cluster { raft, peers, .. } = cluster;
         let (join, waiting) = mpsc::channel(WAITING_MAX);
         let driver = Driver { raft: raft.clone(), leader: LeaderLink::new(peers.clone()) };
-        clients.spawn(driver.run(waiting));
-        Self { join, raft, peers, meters }
+        (Self { join, raft, peers, meters }, Box::pin(driver.run(waiting)))
     }
 
     /// An index that covers every write acknowledged before the call.

@@ -8,44 +8,36 @@
 //! with an error: without its last 32 bytes, the file cannot be used as a backup.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_core::ids::{Index, LogId, Revision};
+use kvd_core::checkpoint::Meta;
+use kvd_core::ids::{LogId, Revision};
+use kvd_core::snapshot::Capture;
 use kvd_core::view::{Access, ReadError};
 use kvd_etcd_files::{FileStream, Plan, names_left_out};
 use ring::digest;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::state_reader::{StateReader, taking_time};
+use super::state_reader::StateReader;
 use crate::error::{RequestError, Unavailable};
 use crate::limits::{BACKUPS_MAX, SNAPSHOT_PIECE_BYTES};
-use crate::node::Node;
 
 /// Parts that wait for the client: one, while the next one is read.
 const PARTS_QUEUED: usize = 1;
 
-/// How long a snapshot waits for a leader to confirm which writes were acknowledged before it.
-const BARRIER_LIMIT: Duration = Duration::from_secs(2);
-
-/// Pause between two attempts to get that confirmation.
-const BARRIER_PAUSE: Duration = Duration::from_millis(50);
-
-/// The time in which the member's own backup must take a snapshot. An object store may be far slower than a client.
-const OWN_LIMIT: Duration = Duration::from_secs(4 * 3600);
-
-/// The claims of backups on a member.
-pub(crate) struct Backups {
-    /// Limits how many snapshots are taken at a time.
-    free: Arc<Semaphore>,
-    /// The last entry that the journal no longer needs.
-    journaled: AtomicU64,
-}
+/// Limits how many snapshots are taken at a time.
+pub(super) struct Backups(Arc<Semaphore>);
 
 impl Default for Backups {
     fn default() -> Self {
-        Self { free: Arc::new(Semaphore::new(BACKUPS_MAX)), journaled: AtomicU64::new(u64::MAX) }
+        Self(Arc::new(Semaphore::new(BACKUPS_MAX)))
+    }
+}
+
+impl Backups {
+    pub(super) fn turn(&self) -> Result<OwnedSemaphorePermit, Unavailable> {
+        Arc::clone(&self.0).try_acquire_owned().map_err(|_all_taken| Unavailable::TooManyBackups)
     }
 }
 
@@ -73,45 +65,19 @@ pub struct Backup {
     pub parts: mpsc::Receiver<Part>,
 }
 
-impl Node {
-    /// The same as [`Node::backup`], for the backups that this member writes itself.
-    pub async fn own_backup(&self) -> Result<Backup, RequestError> {
-        self.begin_backup(|bytes| taking_time(bytes).max(OWN_LIMIT)).await
-    }
-
-    /// Begins to send the state, which must be taken within the time that `limit` allows for its size.
-    pub(crate) async fn begin_backup(
-        &self,
+impl Backup {
+    /// Begins to send a state, which must be taken within the time that `limit` allows for its size.
+    pub(super) fn begin(
+        capture: Capture,
+        reader: StateReader,
+        turn: OwnedSemaphorePermit,
         limit: fn(u64) -> Duration,
-    ) -> Result<Backup, RequestError> {
-        let turn = self.backups.turn()?;
-        let has_all = async {
-            while self.barrier().await.is_err() {
-                tokio::time::sleep(BARRIER_PAUSE).await;
-            }
-        };
-        let _as_it_is_here = tokio::time::timeout(BARRIER_LIMIT, has_all).await;
-        let capture = self.applier.capture().await.map_err(|_stopping| Unavailable::Stopped)?;
-        let (at, revision) = (capture.meta().applied, capture.meta().revision);
+    ) -> Self {
+        let Meta { applied: at, revision, .. } = *capture.meta();
         let hash = capture.view().file_hash();
-        let (sending, parts) = Sending::new(StateReader::of(self));
+        let (sending, parts) = Sending::new(reader);
         tokio::spawn(sending.run(Plan::new(capture), turn, limit));
-        Ok(Backup { at, revision, hash, parts })
-    }
-}
-
-impl Backups {
-    pub(crate) fn keep_log_after(&self, index: Index) {
-        self.journaled.store(index.0, Ordering::Relaxed);
-    }
-
-    pub(crate) fn journaled(&self) -> Index {
-        Index(self.journaled.load(Ordering::Relaxed))
-    }
-
-    fn turn(&self) -> Result<OwnedSemaphorePermit, Unavailable> {
-        let turn = Arc::clone(&self.free).try_acquire_owned();
-        turn.map_err(|_all_taken| Unavailable::TooManyBackups)
+        Self { at, revision, hash, parts }
     }
 }
 
@@ -215,6 +181,7 @@ mod tests {
     use super::*;
     use crate::fatal::FatalSignal;
     use crate::fence::Fence;
+    use crate::request::state_reader::taking_time;
     use crate::stores::Stores as _;
     use crate::stores::mem::MemStores;
     use crate::threads::{ReaderPool, Threads};

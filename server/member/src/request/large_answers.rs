@@ -11,16 +11,25 @@ use tokio::sync::mpsc;
 
 use super::state_reader::{StateReader, taking_time};
 use crate::Caller;
-use crate::budget::{Share, holding};
+use crate::budget::{Budgets, Share, holding};
 use crate::error::{RequestError, Unavailable};
-use crate::node::Node;
 
 /// Pieces that wait for the client: one, while the next one is read.
 const PIECES_QUEUED: usize = 1;
 
 type Piece = Result<Bytes, RequestError>;
 
-impl Node {
+/// Reads the keys of large answers.
+pub struct LargeAnswers {
+    reader: StateReader,
+    budgets: Arc<Budgets>,
+}
+
+impl LargeAnswers {
+    pub(super) fn new(reader: StateReader, budgets: Arc<Budgets>) -> Self {
+        Self { reader, budgets }
+    }
+
     /// Reads the keys of a large answer while the client takes them. After an error, no more pieces follow. `share` is
     /// the one that came with the answer.
     pub async fn read_pieces(
@@ -35,7 +44,8 @@ impl Node {
         }
         // The time in which this member reads a piece does not count against the client.
         share.wait_for(None);
-        let (share, client) = (Arc::new(share), caller.client.clone());
+        let share = Arc::new(share);
+        let client = caller.client.clone();
         let counted = move |piece: Vec<u8>| {
             let mut holder = share.another_holder().unwrap_or_default();
             holder.wait_for(client.as_deref());
@@ -43,7 +53,7 @@ impl Node {
         };
         let limit = taking_time(keys.left_bytes());
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
-        tokio::spawn(send(StateReader::of(self), keys, pieces, counted, limit));
+        tokio::spawn(send(self.reader.clone(), keys, pieces, counted, limit));
         Ok(receiver)
     }
 }

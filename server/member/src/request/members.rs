@@ -1,74 +1,96 @@
-//! Hands leadership over, on request or because this member stops; and the last steps of a stopping member.
+//! Operators' requests about members: changes of the membership, the members' progress, and moving the leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::ids::MemberId;
+use kvd_core::members::MemberChange;
+use kvd_core::tables::Members;
+use kvd_proto::members::ProgressReply;
 
-use crate::error::MoveRefused;
-use crate::node::Node;
+use crate::availability::Availability;
+use crate::cluster::Cluster;
+use crate::error::{MoveRefused, RequestError};
+use crate::handles::Handles;
+use crate::quorum::members::MemberChanges;
+use crate::quorum::progress;
+use crate::raft::SnapshotSender;
+use crate::{Caller, audit};
 
-/// How long a stopping member waits for its last checkpoint. One of the usual size takes a fraction of that.
-const LAST_CHECKPOINT_LIMIT: Duration = Duration::from_secs(3);
+/// Serves requests about members.
+pub struct MemberRequests {
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    changes: Arc<MemberChanges>,
+    snapshots: SnapshotSender,
+    /// How long a request may take.
+    timeout: Duration,
+}
 
-impl Node {
-    /// Hands leadership to a voter, for an operator. Returns whether that member leads afterwards.
-    ///
-    /// # Errors
-    /// If this member does not lead, or the target cannot take over.
-    pub(crate) async fn hand_leadership_to(&self, target: MemberId) -> Result<bool, MoveRefused> {
-        if self.raft.own_leadership().is_none() {
+impl MemberRequests {
+    pub(super) fn new(handles: &Handles<'_>) -> Self {
+        Self {
+            cluster: handles.cluster.clone(),
+            availability: Arc::clone(&handles.availability),
+            changes: Arc::clone(&handles.changes),
+            snapshots: handles.snapshots.clone(),
+            timeout: handles.config.limits.request_timeout(),
+        }
+    }
+
+    /// Changes the membership, and returns the members after the change.
+    pub async fn change(
+        &self,
+        caller: &Caller,
+        change: MemberChange,
+    ) -> Result<Members, RequestError> {
+        self.availability.check(caller)?;
+        let audited = audit::Write::change(caller, &change);
+        let members = self.changes.change(change).await;
+        audited.end(&members);
+        let members = members?;
+        self.availability.fence().check()?;
+        Ok(members)
+    }
+
+    /// How much of the log each member has, as the leader sees it.
+    pub async fn progress(&self, caller: &Caller) -> Result<ProgressReply, RequestError> {
+        self.availability.check(caller)?;
+        Ok(progress::ask(&self.cluster, &self.snapshots).await?)
+    }
+
+    /// The same for the metrics; `None` unless this member leads.
+    pub fn progress_seen_here(&self) -> Option<ProgressReply> {
+        progress::seen(&self.cluster, &self.snapshots)
+    }
+
+    /// Hands leadership to a voter. Returns whether that member leads afterwards.
+    pub async fn move_leader(
+        &self,
+        caller: &Caller,
+        target: MemberId,
+    ) -> Result<bool, MoveRefused> {
+        if caller.has_gone() {
+            return Ok(false);
+        }
+        if !self.cluster.leads() {
             return Err(MoveRefused::NotLeader);
         }
-        if target == self.own.member_id {
+        if target == self.cluster.own_id() {
             return Ok(true);
         }
-        let votes = self.view().membership().1.voters.iter().any(|set| set.contains(&target));
-        if !votes || !self.raft.transfer_targets().contains(&target) {
+        let raft = &self.cluster.raft;
+        let votes =
+            self.cluster.view().membership().1.voters.iter().any(|set| set.contains(&target));
+        if !votes || !raft.transfer_targets().contains(&target) {
             return Err(MoveRefused::BadTransferee);
         }
         let moved = async {
             // This member accepts no writes after its offer, so a slow target catches up before.
-            self.raft.until_caught_up(target).await;
-            self.raft.offer_leadership(target).await
+            raft.until_caught_up(target).await;
+            raft.offer_leadership(target).await
         };
-        let moved = tokio::time::timeout(self.proposer.timeout, moved).await;
+        let moved = tokio::time::timeout(self.timeout, moved).await;
         Ok(matches!(moved, Ok(Ok(leader)) if leader == target))
-    }
-
-    /// Reports this member as not ready, and hands leadership to the voter with the most of the log.
-    pub async fn drain(&self) {
-        self.ready.send_replace(false);
-        if self.leader() != Some(self.own.member_id) {
-            return;
-        }
-        let Some(target) = self.raft.transfer_targets().into_iter().next() else {
-            return;
-        };
-        match self.raft.hand_over(target).await {
-            Ok(leader) => {
-                tracing::info!(%leader, name = self.name_of(leader), "leadership handed over")
-            }
-            Err(error) => {
-                let name = self.name_of(target);
-                tracing::warn!(%error, %target, name, "leadership was not handed over");
-            }
-        }
-    }
-
-    /// Stops taking part in the cluster, and makes a last checkpoint, so that the next start has little to replay. If
-    /// the checkpoint fails or takes too long, nothing is lost.
-    pub async fn stop(&self) {
-        self.proposer.finish().await;
-        self.raft.stop().await;
-        if self.fence.is_raised() {
-            // The state is wrong and will not be used again.
-            return;
-        }
-        let last = self.checkpoints.durable_at(&self.applier, self.published.applied());
-        match tokio::time::timeout(LAST_CHECKPOINT_LIMIT, last).await {
-            Ok(Ok(meta)) => tracing::info!(index = %meta.applied.index, "checkpoint made"),
-            Ok(Err(reason)) => tracing::info!(%reason, "no last checkpoint"),
-            Err(_elapsed) => tracing::info!("no last checkpoint in time"),
-        }
     }
 }

@@ -1,25 +1,75 @@
-//! The requests of clients, from the door to their responses.
+//! Clients' requests. Each step returns the value that the next one needs, so a service cannot skip one:
+//!
+//! ```text
+//!   Door::enter ──> Caller ──> Writer::admit ──> AdmittedWrite::write
+//!                         ├──> Reader::admit ──> AdmittedRead::read
+//!                         └──> watches, leases, members, maintenance
+//! ```
+//!
+//! These steps make every check that one member decides alone: whether its state may be served, what a learner serves,
+//! and whether the store may grow. The state machine decides what all members must decide alike.
 
-pub(crate) mod backup;
+mod backup;
 mod door;
 mod journal;
 mod large_answers;
+mod leases;
+mod maintenance;
 mod management;
 mod members;
+mod quota;
 mod read;
 mod state_reader;
-pub(crate) mod write;
+mod write;
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
 
 pub use self::backup::{Backup, BackupPart};
-pub use self::door::Needs;
+pub use self::door::{Door, Needs};
 pub use self::journal::Journal;
+pub use self::large_answers::LargeAnswers;
+pub use self::leases::LeaseRequests;
+pub(crate) use self::maintenance::Defragment;
+pub use self::maintenance::{Maintenance, ReclaimError};
+pub use self::members::MemberRequests;
+pub(crate) use self::quota::Quota;
+pub use self::read::{AdmittedRead, Consistency, Reader};
+use self::state_reader::StateReader;
+pub use self::write::{AdmittedWrite, Writer};
+use crate::handles::Handles;
 
-/// How fresh a read must be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Consistency {
-    /// Sees every write acknowledged before the read began, on whichever member it is asked.
-    Linearizable,
-    /// Sees what this member has applied, without asking other members. It may be old, but never goes back on one
-    /// member.
-    Serializable,
+/// One handler for each kind of request.
+pub(crate) struct Requests {
+    pub(crate) door: Door,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) large_answers: LargeAnswers,
+    pub(crate) writer: Arc<Writer>,
+    pub(crate) leases: LeaseRequests,
+    pub(crate) members: MemberRequests,
+    pub(crate) maintenance: Maintenance,
+    pub(crate) journal: Journal,
+}
+
+impl Requests {
+    pub(crate) fn new(
+        handles: &Handles<'_>,
+        defragments: mpsc::Sender<Defragment>,
+        went_on_alone: bool,
+    ) -> Self {
+        let reader = Arc::new(Reader::new(handles));
+        let fence = handles.availability.fence().clone();
+        let state = StateReader::new(handles.readers.clone(), fence, handles.world.fatal.clone());
+        Self {
+            door: Door::new(handles),
+            large_answers: LargeAnswers::new(state.clone(), Arc::clone(&handles.budgets)),
+            writer: Arc::new(Writer::new(handles, Arc::clone(&reader))),
+            leases: LeaseRequests::new(handles),
+            members: MemberRequests::new(handles),
+            maintenance: Maintenance::new(handles, Arc::clone(&reader), state, defragments),
+            journal: Journal::new(handles, Arc::clone(&reader), went_on_alone),
+            reader,
+        }
+    }
 }

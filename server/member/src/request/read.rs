@@ -1,4 +1,5 @@
-//! Runs reads of a View within limits, each on the cheapest thread that will do.
+//! Reads: the barrier of a linearizable read, and the limits within which a query runs. Each query runs on the cheapest
+//! thread that will do.
 //!
 //! ```text
 //!   the caller's thread  ->  readers             ->  scanners
@@ -8,17 +9,31 @@
 //! So a brief read never waits for a long one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use kvd_core::auth::Need;
+use kvd_core::ids::Revision;
 use kvd_core::limits::{ANSWER_BYTES_AHEAD, READ_KEYS_AHEAD};
 use kvd_core::meter::{Cost, Meter};
+use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::Rejection;
 use kvd_core::query::{Query, QueryResult};
 use kvd_core::view::{Access, ReadError, View};
+use prometheus_client::metrics::counter::Counter;
+use tokio::time::Instant;
 
-use crate::budget::Share;
+use super::door::permit;
+use crate::Caller;
+use crate::availability::Availability;
+use crate::budget::{Budgets, Share};
+use crate::cluster::Cluster;
 use crate::error::{RequestError, Unavailable};
+use crate::fatal::FatalSignal;
+use crate::handles::Handles;
 use crate::limits::{BRIEF_ANSWER_BYTES, BRIEF_WORK, SMALL_SHARE_BYTES};
-use crate::node::Node;
+use crate::migration::check_not_moved;
+use crate::quorum::reads::ReadRounds;
+use crate::threads::ReaderPool;
 
 /// The limit of a read that takes about a millisecond.
 const BRIEF: Cost = Cost {
@@ -29,23 +44,147 @@ const BRIEF: Cost = Cost {
 };
 
 /// The result of a read, or `None` if it reached its limit; and what it has cost.
-pub(crate) type Measured<T> = (Option<T>, Cost);
+pub(super) type Measured<T> = (Option<T>, Cost);
 
-impl Node {
+/// How fresh a read must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consistency {
+    /// Sees every write acknowledged before the read began, on whichever member it is asked.
+    Linearizable,
+    /// Sees what this member has applied, without asking other members. It may be old, but never goes back on one
+    /// member.
+    Serializable,
+}
+
+/// Serves reads.
+pub struct Reader {
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    rounds: ReadRounds,
+    budgets: Arc<Budgets>,
+    readers: ReaderPool,
+    scanners: ReaderPool,
+    fatal: FatalSignal,
+    ranges: Counter,
+    /// How long a request may take.
+    timeout: Duration,
+}
+
+/// A read that this member has admitted.
+#[must_use]
+pub struct AdmittedRead<'a> {
+    reader: &'a Reader,
+    caller: &'a Caller,
+    consistency: Consistency,
+}
+
+impl AdmittedRead<'_> {
+    /// Reads from one View, and returns the answer with the store's revision in that View. Keep the share until the
+    /// answer is sent.
+    pub async fn read<Q: Query>(
+        self,
+        query: Q,
+    ) -> Result<(Q::Answer, Revision, Share), RequestError> {
+        let Self { reader, caller, consistency } = self;
+        reader.availability.check(caller)?;
+        let view = match consistency {
+            Consistency::Serializable => reader.cluster.view(),
+            Consistency::Linearizable if active(Mutant::NoReadBarrier) => reader.cluster.view(),
+            Consistency::Linearizable => reader.barrier().await?,
+        };
+        permit(&view, caller, || query.needs())?;
+        // The member's own reads pass, because a failed liveness probe would restart it.
+        if let Err(moved) = check_not_moved(&view)
+            && caller.user.actor().is_some()
+            && query.needs().iter().any(|need| matches!(need, Need::Read(_)))
+        {
+            return Err(moved.into());
+        }
+        let (answer, mut share) = reader.answer_query(&view, query).await?;
+        share.wait_for(caller.client.as_deref());
+        Ok((answer, view.revision(), share))
+    }
+}
+
+impl Reader {
+    pub(super) fn new(handles: &Handles<'_>) -> Self {
+        Self {
+            cluster: handles.cluster.clone(),
+            availability: Arc::clone(&handles.availability),
+            rounds: handles.rounds.clone(),
+            budgets: Arc::clone(&handles.budgets),
+            readers: handles.readers.clone(),
+            scanners: handles.scanners.clone(),
+            fatal: handles.world.fatal.clone(),
+            ranges: handles.world.meters.reads.ranges.clone(),
+            timeout: handles.config.limits.request_timeout(),
+        }
+    }
+
+    /// Admits a read, unless a learner would have to ask the leader for it. This is a step of its own, because etcd's
+    /// clients are told so before any other error of their request.
+    pub fn admit<'a>(
+        &'a self,
+        caller: &'a Caller,
+        consistency: Consistency,
+    ) -> Result<AdmittedRead<'a>, RequestError> {
+        let asks_leader = consistency == Consistency::Linearizable;
+        if asks_leader && caller.may_be_at_learner && self.cluster.is_learner() {
+            return Err(Unavailable::Learner.into());
+        }
+        Ok(AdmittedRead { reader: self, caller, consistency })
+    }
+
+    /// Both steps, for a query with a small answer.
+    pub async fn read<Q: Query>(
+        &self,
+        caller: &Caller,
+        consistency: Consistency,
+        query: Q,
+    ) -> Result<(Q::Answer, Revision), RequestError> {
+        let (answer, revision, _share) = self.admit(caller, consistency)?.read(query).await?;
+        Ok((answer, revision))
+    }
+
+    /// Counts a read of keys, for the metrics.
+    pub fn count_range(&self) {
+        self.ranges.inc();
+    }
+
+    /// A View that has every write acknowledged before the call.
+    ///
+    /// Waiting for the entries to be applied has no limit of its own: the caller's deadline bounds it.
+    pub(crate) async fn barrier(&self) -> Result<View, Unavailable> {
+        let index = self.rounds.index(Instant::now() + self.timeout).await?;
+        if active(Mutant::ApplyNotAwaited) {
+            return Ok(self.cluster.view());
+        }
+        let view = tokio::select! {
+            biased;
+            view = self.cluster.published.at_least(index) => view,
+            () = self.cluster.peers.told_removed() => return Err(Unavailable::Stopped),
+        };
+        assert!(view.at().index >= index, "a linearizable read would miss acknowledged writes");
+        self.availability.belongs().await?;
+        Ok(view)
+    }
+
     /// Answers a query, and returns the share of the budget that covers the answer's memory.
-    pub(crate) async fn answer_query<Q: Query>(
+    async fn answer_query<Q: Query>(
         &self,
         view: &View,
         query: Q,
     ) -> Result<(Q::Answer, Share), RequestError> {
-        let (budget, bytes_max) = (&self.budgets.answers, self.budgets.answer_bytes_max);
+        let budget = &self.budgets.answers;
+        let bytes_max = self.budgets.answer_bytes_max;
         let limit = query.limit().with_memory(bytes_max);
         let read = Arc::new(move |view: &View, access| query.read(view, access));
         // A small answer is built first, and gets its share afterwards. Few threads build such answers at a time.
         // It would be built in vain if it then had to wait.
         let is_short = budget.lacks(ANSWER_BYTES_AHEAD) || budget.lacks(BRIEF_ANSWER_BYTES);
         let room = if is_short { SMALL_SHARE_BYTES } else { BRIEF_ANSWER_BYTES };
-        let (mut share, mut room) = (Share::default(), room.min(bytes_max));
+        let mut room = room.min(bytes_max);
+        let mut share = Share::default();
         loop {
             let (answer, used) = self.measured(view, Cost { answer: room, ..limit }, &read).await?;
             match answer {
@@ -69,7 +208,7 @@ impl Node {
     }
 
     /// Runs a read within a limit. It may run up to three times.
-    pub(crate) async fn measured<T, F>(
+    pub(super) async fn measured<T, F>(
         &self,
         view: &View,
         limit: Cost,
@@ -96,14 +235,14 @@ impl Node {
     }
 
     /// The result of a read, unless this member's state is wrong or cannot be read.
-    pub(crate) fn checked<T>(&self, found: QueryResult<T>) -> Result<T, RequestError> {
+    pub(super) fn checked<T>(&self, found: QueryResult<T>) -> Result<T, RequestError> {
         match found {
             Ok(answer) => {
-                self.check_fence()?;
+                self.availability.fence().check()?;
                 answer.map_err(RequestError::from)
             }
             Err(error) => {
-                self.fatal.raise(error.into_fatal().to_string());
+                self.fatal.raise(error.into_fatal());
                 Err(Unavailable::Stopped.into())
             }
         }
@@ -121,7 +260,7 @@ fn attempt<T>(
 }
 
 /// The error for a request that went beyond its limit.
-pub(crate) fn excess(used: Cost, limit: Cost) -> Rejection {
+pub(super) fn excess(used: Cost, limit: Cost) -> Rejection {
     match used.answer > limit.answer || used.sorting > limit.sorting {
         true => Rejection::AnswerTooLarge,
         false => Rejection::TooMuchWork,

@@ -8,28 +8,23 @@ use crate::error::Unavailable;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
 use crate::limits::{TAKEN_BYTES_PER_SECOND_MIN, TAKING_GRACE};
-use crate::node::Node;
 use crate::threads::ReaderPool;
 
 /// Reads on the readers' threads.
 #[derive(Clone)]
-pub(crate) struct StateReader {
+pub(super) struct StateReader {
     readers: ReaderPool,
     fence: Fence,
     fatal: FatalSignal,
 }
 
 impl StateReader {
-    pub(crate) fn new(readers: ReaderPool, fence: Fence, fatal: FatalSignal) -> Self {
+    pub(super) fn new(readers: ReaderPool, fence: Fence, fatal: FatalSignal) -> Self {
         Self { readers, fence, fatal }
     }
 
-    pub(crate) fn of(node: &Node) -> Self {
-        Self::new(node.readers.clone(), node.fence.clone(), node.fatal.clone())
-    }
-
     /// Returns nothing from a state that is wrong.
-    pub(crate) async fn read<T: Send + 'static>(
+    pub(super) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, Unavailable> {
@@ -38,13 +33,13 @@ impl StateReader {
             return Err(Unavailable::Diverged);
         }
         result.map_err(|error| {
-            self.fatal.raise(error.into_fatal().to_string());
+            self.fatal.raise(error.into_fatal());
             Unavailable::Stopped
         })
     }
 }
 
 /// The time in which a client must take that many bytes, because compaction frees nothing meanwhile.
-pub(crate) fn taking_time(bytes: u64) -> Duration {
+pub(super) fn taking_time(bytes: u64) -> Duration {
     TAKING_GRACE + Duration::from_secs(bytes / TAKEN_BYTES_PER_SECOND_MIN)
 }

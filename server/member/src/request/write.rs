@@ -1,68 +1,174 @@
-//! A client's write on its way to the log. It is kept out if the state machine would refuse it, and waits until this
-//! member has the memory for its answer.
+//! A write on its way to the log. The member admits it if the store may grow, keeps it out of the log if the state
+//! machine would refuse it, and waits until it has the memory for the answer.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kvd_core::command::{Actor, Command, Proposal, TxnOp};
+use kvd_core::auth::Need;
+use kvd_core::command::{Actor, AlarmChange, AlarmKind, Command, Proposal, TxnOp};
 use kvd_core::limits::{KEY_WORK, TXN_WORK_MAX};
 use kvd_core::meter::Cost;
 use kvd_core::outcome::{Applied, Hold, Rejection};
 use kvd_core::range::KeyRange;
 use kvd_core::view::View;
+use kvd_storage::space::Level;
 use tokio::time::Instant;
 
-use super::read::excess;
-use crate::Caller;
-use crate::budget::Share;
+use super::door::permit;
+use super::management::prepare;
+use super::quota::Quota;
+use super::read::{Reader, excess};
+use crate::availability::Availability;
+use crate::budget::{Budgets, Share};
+use crate::cluster::Cluster;
 use crate::error::{RequestError, Unavailable};
+use crate::handles::Handles;
 use crate::limits::{PROPOSAL_BYTE_WORK, ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE};
-use crate::node::Node;
+use crate::migration::changes_hold;
 use crate::peer::identity::BOUNDS_SINCE;
+use crate::quorum::propose::Proposer;
+use crate::{Caller, audit};
 
-/// Rations the writes of all users without a role. As in etcd, they may grant and revoke leases, although they can attach
-/// no key.
-#[derive(Debug, Default)]
-pub(crate) struct Ration {
-    /// When the whole ration is there again.
-    full_at: Mutex<Option<Instant>>,
+/// Serves writes.
+pub struct Writer {
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
+    budgets: Arc<Budgets>,
+    quota: Quota,
+    roleless_writes: Ration,
 }
 
-impl Ration {
-    fn take(&self, now: Instant) -> Result<(), Unavailable> {
-        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = full_at.map_or(now, |at| at.max(now)) + ROLELESS_WRITE_INTERVAL;
-        if next > now + ROLELESS_WRITES_AT_ONCE * ROLELESS_WRITE_INTERVAL {
-            return Err(Unavailable::TooManyRequests);
+/// A write that this member has admitted.
+#[must_use]
+pub struct AdmittedWrite<'a> {
+    writer: &'a Writer,
+    caller: &'a Caller,
+    command: Command,
+}
+
+impl AdmittedWrite<'_> {
+    /// Proposes the command, and answers once it is visible on this member. If a request with the same id was applied
+    /// before, it is not applied again: the caller gets the original answer. Keep the share until the answer is sent.
+    pub fn write(self) -> impl Future<Output = Result<(Applied, Share), RequestError>> {
+        self.writer.write(self.caller, self.command)
+    }
+}
+
+impl Writer {
+    pub(super) fn new(handles: &Handles<'_>, reader: Arc<Reader>) -> Self {
+        Self {
+            cluster: handles.cluster.clone(),
+            availability: Arc::clone(&handles.availability),
+            reader,
+            proposer: Arc::clone(&handles.proposer),
+            budgets: Arc::clone(&handles.budgets),
+            quota: Quota::new(handles),
+            roleless_writes: Ration::default(),
         }
-        *full_at = Some(next);
-        Ok(())
     }
-}
 
-/// Whether authentication is on, and the client is no user with a role.
-pub(crate) fn lacks_role(view: &View, actor: Option<&Actor>) -> bool {
-    let auth = view.auth();
-    let lacks_role = |actor: &Actor| auth.user(&actor.user).is_none_or(|it| it.roles.is_empty());
-    auth.enabled && actor.is_some_and(lacks_role)
-}
-
-/// The proposal without its first operation, if that only counts one key at a revision. A client that sends writes without
-/// waiting for their responses orders them in this way. The revision is then still on its way to the log, so only the state
-/// machine can judge it.
-fn without_order_guard(proposal: &Proposal) -> Option<Proposal> {
-    let mut rest = proposal.clone();
-    let Command::Txn(txn) = &mut rest.command else { return None };
-    let TxnOp::Range(first) = txn.success.first()? else { return None };
-    if !first.count_only || !matches!(first.range, KeyRange::Key(_)) {
-        return None;
+    /// Admits a command that grows the store by this much; zero always passes. A malformed command is refused last,
+    /// because etcd's clients are told that the store is full before any other error of their request.
+    pub async fn admit<'a>(
+        &'a self,
+        caller: &'a Caller,
+        cost_bytes: u64,
+        command: Result<Command, Rejection>,
+    ) -> Result<AdmittedWrite<'a>, RequestError> {
+        self.check_space(caller, cost_bytes, command.as_ref().ok()).await?;
+        Ok(AdmittedWrite { writer: self, caller, command: command? })
     }
-    txn.success.remove(0);
-    Some(rest)
-}
 
-impl Node {
+    /// Writes a command of the member itself, which no quota limits.
+    pub(crate) async fn write_own(&self, command: Command) -> Result<(), RequestError> {
+        self.write(&Caller::OWN, command).await.map(drop)
+    }
+
+    /// Admits no more writes, and waits for those of other members.
+    pub(crate) async fn finish(&self) {
+        self.proposer.finish().await;
+    }
+
+    async fn check_space(
+        &self,
+        caller: &Caller,
+        cost_bytes: u64,
+        command: Option<&Command>,
+    ) -> Result<(), RequestError> {
+        if cost_bytes == 0 {
+            return Ok(());
+        }
+        let is_disk_full = match self.quota.disk() {
+            Level::Plenty => false,
+            // A follower still forwards the command to the leader, which judges by its own disk.
+            Level::Low => self.cluster.leads(),
+            // This member takes no entries, so it could not wait for the answer.
+            Level::Critical => true,
+        };
+        if is_disk_full {
+            return Err(Rejection::NoSpace.into());
+        }
+        let view = self.cluster.view();
+        if self.quota.allows(&view, cost_bytes) {
+            return Ok(());
+        }
+        // Only a caller who may make the write stops the writes of others.
+        let actor = caller.user.actor();
+        let is_permitted = command.is_some_and(|command| view.permits(actor, command).is_ok());
+        if is_permitted && lacks_role(&view, actor) {
+            return Err(Rejection::NoSpace.into());
+        }
+        if is_permitted {
+            let raise = AlarmChange {
+                raise: true,
+                member: self.cluster.own_id(),
+                kind: AlarmKind::NoSpace,
+            };
+            if !view.alarms().contains(&(raise.member, raise.kind)) {
+                Box::pin(self.write_own(Command::Alarm(raise))).await?;
+            }
+        }
+        if caller.request_id.is_some() && command.is_some() {
+            // The request may have been applied before. It is recognised by its id; a new one is refused because of the
+            // alarm or the rights.
+            return Ok(());
+        }
+        Err(Rejection::NoSpace.into())
+    }
+
+    async fn write(
+        &self,
+        caller: &Caller,
+        mut command: Command,
+    ) -> Result<(Applied, Share), RequestError> {
+        self.availability.check(caller)?;
+        self.availability.belongs().await?;
+        if matches!(command, Command::Auth(_) | Command::Alarm(_)) {
+            // Rare steps are boxed, so that the future of each write stays small.
+            Box::pin(prepare(&self.cluster, &self.reader, &mut command)).await?;
+        }
+        if changes_hold(&command) {
+            permit(&self.cluster.view(), caller, || vec![Need::Root])?;
+        }
+        // Only the token, which the entry does not carry while a member runs an earlier release.
+        permit(&self.cluster.view(), caller, Vec::new)?;
+        let audited = audit::Write::begin(caller, &command);
+        let applied = self.screen_and_propose(caller, command).await;
+        if let Some(write) = audited {
+            write.end(&applied);
+        }
+        let (applied, mut share) = applied?;
+        share.wait_for(caller.client.as_deref());
+        // The write was applied. But if this member's state turned out to be wrong, or the member was removed while its
+        // process was frozen, its answer may be wrong too: the client is told that the outcome is unknown.
+        self.availability.fence().check().map_err(|_fenced| Unavailable::Timeout)?;
+        self.availability.belongs().await.map_err(|_removed| Unavailable::Timeout)?;
+        Ok((applied, share))
+    }
+
     /// Proposes a command, unless it would be refused. The share covers the memory of the answer.
-    pub(crate) async fn screen_and_propose(
+    async fn screen_and_propose(
         &self,
         caller: &Caller,
         command: Command,
@@ -72,7 +178,7 @@ impl Node {
         if proposal.actor.is_none() {
             return Ok((self.proposer.propose(encoded).await?, Share::default()));
         }
-        let mut view = self.view();
+        let mut view = self.cluster.view();
         let mut foreseen = self.foresee(&view, &proposal).await;
         if matches!(foreseen, Err(RequestError::Rejected(Rejection::FutureRevision)))
             && let Some(rest) = without_order_guard(&proposal)
@@ -81,13 +187,13 @@ impl Node {
         }
         if matches!(foreseen, Err(RequestError::Rejected(_))) {
             // The reason may have ended a moment ago, through another member.
-            view = Box::pin(self.barrier()).await?;
+            view = Box::pin(self.reader.barrier()).await?;
             foreseen = Box::pin(self.foresee(&view, &proposal)).await;
         }
         // A request that was applied keeps its answer, whatever has changed since.
-        let cost = match (self.checked(view.recall(&proposal)), foreseen) {
+        let cost = match (self.reader.checked(view.recall(&proposal)), foreseen) {
             (Ok(Some(first)), Err(RequestError::Rejected(_))) => {
-                self.published.visible(first.log_id.index).await;
+                self.cluster.published.visible(first.log_id.index).await;
                 first.outcome.clone()?;
                 return Ok((first, Share::default()));
             }
@@ -118,22 +224,24 @@ impl Node {
     fn proposal(&self, caller: &Caller, command: Command) -> Proposal {
         let Caller { request_id, trace, .. } = *caller;
         let may_be_long = matches!(&command, Command::Txn(txn) if !txn.is_brief());
-        let work_max = (may_be_long && self.members_know(BOUNDS_SINCE)).then_some(TXN_WORK_MAX);
+        let work_max =
+            (may_be_long && self.cluster.members_know(BOUNDS_SINCE)).then_some(TXN_WORK_MAX);
         // This member may not have applied the change that makes the token invalid.
-        let password_at = caller.user.password_at().filter(|_| self.members_know(BOUNDS_SINCE));
+        let password_at =
+            caller.user.password_at().filter(|_| self.cluster.members_know(BOUNDS_SINCE));
         let actor = caller.user.actor().cloned();
         Proposal { trace, request_id, actor, work_max, password_at, command }
     }
 
     /// What the proposal would cost in this View, or why it would be refused.
     async fn foresee(&self, view: &View, proposal: &Arc<Proposal>) -> Result<Cost, RequestError> {
-        self.checked(view.recall(proposal))?;
+        self.reader.checked(view.recall(proposal))?;
         // A single put or delete passes over its keys once, however many there are.
         let limit = if matches!(proposal.command, Command::Txn(_)) { Cost::TXN } else { Cost::ANY };
         let limit = limit.with_memory(self.budgets.answer_bytes_max);
         let proposal = Arc::clone(proposal);
         let read = Arc::new(move |view: &View, access| view.foresee(&proposal, access));
-        match self.measured(view, limit, &read).await? {
+        match self.reader.measured(view, limit, &read).await? {
             (Some(()), used) => Ok(used),
             (None, used) => Err(excess(used, limit).into()),
         }
@@ -156,6 +264,47 @@ impl Node {
         share.shrink(bytes);
         Ok((applied, share))
     }
+}
+
+/// Rations the writes of all users without a role. As in etcd, they may grant and revoke leases, although they can attach
+/// no key.
+#[derive(Debug, Default)]
+struct Ration {
+    /// When the whole ration is there again.
+    full_at: Mutex<Option<Instant>>,
+}
+
+impl Ration {
+    fn take(&self, now: Instant) -> Result<(), Unavailable> {
+        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = full_at.map_or(now, |at| at.max(now)) + ROLELESS_WRITE_INTERVAL;
+        if next > now + ROLELESS_WRITES_AT_ONCE * ROLELESS_WRITE_INTERVAL {
+            return Err(Unavailable::TooManyRequests);
+        }
+        *full_at = Some(next);
+        Ok(())
+    }
+}
+
+/// Whether authentication is on, and the client is no user with a role.
+fn lacks_role(view: &View, actor: Option<&Actor>) -> bool {
+    let auth = view.auth();
+    let lacks_role = |actor: &Actor| auth.user(&actor.user).is_none_or(|it| it.roles.is_empty());
+    auth.enabled && actor.is_some_and(lacks_role)
+}
+
+/// The proposal without its first operation, if that only counts one key at a revision. A client that sends writes without
+/// waiting for their responses orders them in this way. The revision is then still on its way to the log, so only the state
+/// machine can judge it.
+fn without_order_guard(proposal: &Proposal) -> Option<Proposal> {
+    let mut rest = proposal.clone();
+    let Command::Txn(txn) = &mut rest.command else { return None };
+    let TxnOp::Range(first) = txn.success.first()? else { return None };
+    if !first.count_only || !matches!(first.range, KeyRange::Key(_)) {
+        return None;
+    }
+    txn.success.remove(0);
+    Some(rest)
 }
 
 #[cfg(test)]

@@ -8,24 +8,24 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::node::Node;
-use crate::shutdown::Shutdown;
+use crate::availability::Availability;
+use crate::cluster::Cluster;
 
 /// Hands leadership over whenever this member leads and another voter can.
-pub(crate) async fn avoid_leadership(node: Arc<Node>, shutdown: Shutdown) {
-    let pause = Duration::from_millis(node.limits.heartbeat_ms);
+pub(super) async fn avoid_leadership(
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    interval: Duration,
+) {
     loop {
-        tokio::select! {
-            () = sleep(pause) => {}
-            () = shutdown.begun() => return,
-        }
-        if !node.is_ready() || node.raft.own_leadership().is_none() {
+        sleep(interval).await;
+        if !availability.is_ready() || !cluster.leads() {
             continue;
         }
-        let Some(target) = node.raft.transfer_targets().into_iter().next() else { continue };
-        match node.raft.hand_over(target).await {
+        let Some(target) = cluster.raft.transfer_targets().into_iter().next() else { continue };
+        match cluster.raft.hand_over(target).await {
             Ok(leader) => {
-                let name = node.name_of(leader);
+                let name = cluster.name_of(leader);
                 tracing::info!(%leader, name, "leadership handed over, because this member avoids it");
             }
             Err(error) => tracing::debug!(%error, %target, "leadership was not handed over"),

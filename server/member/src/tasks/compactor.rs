@@ -11,10 +11,9 @@ use kvd_core::ids::Revision;
 use kvd_core::outcome::Rejection;
 use tokio::time::Instant;
 
-use crate::Caller;
+use crate::cluster::Cluster;
 use crate::error::RequestError;
-use crate::node::Node;
-use crate::shutdown::Shutdown;
+use crate::request::Writer;
 
 /// How often history is compacted if a number of revisions is kept; etcd's.
 const REVISIONS_EVERY: Duration = Duration::from_secs(300);
@@ -81,37 +80,26 @@ impl Schedule {
     }
 }
 
-/// Compacts until the member stops, if the flags ask for it. Every member takes samples, so that a new leader need not
-/// start over.
-pub(crate) async fn compact(node: Arc<Node>, keep: Option<AutoCompaction>, shutdown: Shutdown) {
-    let Some(keep) = keep else { return };
+/// Every member takes samples, so that a new leader need not start over.
+pub(super) async fn compact(cluster: Cluster, writer: Arc<Writer>, keep: AutoCompaction) {
     let mut schedule = Schedule::new(keep, Instant::now());
     loop {
-        let due = schedule.look(Instant::now(), node.view().revision());
-        if let Some(target) = due.filter(|_| node.leader() == Some(node.own.member_id)) {
-            let compact = Command::Compact(Compact { revision: target.0 });
-            match node.write(&Caller::OWN, compact).await {
-                Ok(_) => tracing::info!(revision = %target, "history was compacted automatically"),
-                Err(RequestError::Rejected(Rejection::Compacted)) => {}
+        let due = schedule.look(Instant::now(), cluster.view().revision());
+        if let Some(target) = due.filter(|_| cluster.leads()) {
+            match writer.write_own(Command::Compact(Compact { revision: target.0 })).await {
+                Ok(()) => {
+                    tracing::info!(revision = %target, "history was compacted automatically");
+                    schedule.done(Instant::now(), target);
+                }
+                Err(RequestError::Rejected(Rejection::Compacted)) => {
+                    schedule.done(Instant::now(), target)
+                }
                 Err(error) => {
                     tracing::warn!(revision = %target, %error, "history was not compacted; the member will try again");
-                    pause(&schedule, &shutdown).await;
-                    continue;
                 }
             }
-            schedule.done(Instant::now(), target);
         }
-        pause(&schedule, &shutdown).await;
-        if shutdown.is_begun() {
-            return;
-        }
-    }
-}
-
-async fn pause(schedule: &Schedule, shutdown: &Shutdown) {
-    tokio::select! {
-        () = tokio::time::sleep(schedule.look_every()) => {}
-        () = shutdown.begun() => {}
+        tokio::time::sleep(schedule.look_every()).await;
     }
 }
 

@@ -12,50 +12,31 @@ use std::time::Duration;
 
 use kvd_core::command::{AlarmChange, AlarmKind, Command};
 use kvd_core::ids::MemberId;
-use kvd_storage::datadir::{Divergence, Marker};
-use tokio::time::Instant;
+use kvd_storage::datadir::{DataDirError, Divergence, Marker, MarkerFiles};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
-use crate::Caller;
 use crate::agreement::hear;
 use crate::agreement::verdict::{Odd, Split, Told, Value, Verdict, is_unanimous, judge};
+use crate::apply::Applier;
+use crate::availability::Availability;
+use crate::cluster::Cluster;
+use crate::handles::Handles;
 use crate::limits::{STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX, STATE_UNDECIDED_MAX};
-use crate::node::Node;
-use crate::shutdown::Shutdown;
-
-/// Compares until the member stops, or finds that its own state is wrong.
-pub(crate) async fn compare(node: Arc<Node>, shutdown: Shutdown) {
-    let interval = node.limits.state_compare_interval;
-    let mut comparison = Comparison::new(node);
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(interval) => {}
-            () = shutdown.begun() => return,
-        }
-        let node = &comparison.node;
-        let own = node.own.member_id;
-        let members = node.view().membership().1.nodes.clone();
-        let peers = &node.proposer.peers;
-        let told = hear(peers, own, members, &node.applier, &node.fence, interval).await;
-        let membership = node.view().membership().1.clone();
-        let mut verdict = judge(&told, &membership.voters);
-        if let Some(odd) = verdict.odd.remove(&own) {
-            comparison.step_aside(&odd).await;
-            return comparison.stay_aside(interval, &shutdown).await;
-        }
-        comparison.name_the_odd(&told, &verdict);
-        comparison.consider_alarm(&verdict).await;
-        if is_unanimous(&told, &membership.voters, &verdict) {
-            // The majority only answered late, or an operator repaired the other members: writes may continue.
-            comparison.set_alarm(false).await;
-        }
-        let compared = |told: &Told| told.samples.iter().any(|at| Some(at.index) == verdict.agreed);
-        comparison.consider_forgetting(told.get(&own).is_some_and(compared)).await;
-    }
-}
+use crate::request::Writer;
+use crate::threads::ReaderPool;
 
 /// This member's comparison with the others.
-struct Comparison {
-    node: Arc<Node>,
+pub(super) struct Comparison {
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    applier: Applier,
+    writer: Arc<Writer>,
+    readers: ReaderPool,
+    markers: MarkerFiles,
+    interval: Duration,
+    /// Other members whose state is known to be wrong.
+    odd_members: watch::Sender<BTreeSet<MemberId>>,
     /// Since when a difference cannot be decided because a voter is silent.
     undecided_since: Option<Instant>,
     /// Whether the difference without a majority was logged.
@@ -65,31 +46,79 @@ struct Comparison {
 }
 
 impl Comparison {
-    fn new(node: Arc<Node>) -> Self {
-        let (undecided_since, agrees_since) = (None, None);
-        Self { node, undecided_since, split_is_told: false, agrees_since }
+    pub(super) fn new(handles: &Handles<'_>, writer: Arc<Writer>) -> Self {
+        Self {
+            cluster: handles.cluster.clone(),
+            availability: Arc::clone(&handles.availability),
+            applier: handles.applier.clone(),
+            writer,
+            readers: handles.readers.clone(),
+            markers: handles.world.markers.clone(),
+            interval: handles.config.limits.state_compare_interval,
+            odd_members: handles.odd_members.clone(),
+            undecided_since: None,
+            split_is_told: false,
+            agrees_since: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let odd = self.until_odd().await;
+        self.step_aside(&odd).await;
+        // A fenced leader refuses the writes of the whole cluster, so it tries until another member takes over.
+        loop {
+            sleep(self.interval).await;
+            self.cluster.resign().await;
+        }
+    }
+
+    /// Compares until this member's own state is wrong.
+    async fn until_odd(&mut self) -> Odd {
+        let own = self.cluster.own_id();
+        loop {
+            sleep(self.interval).await;
+            let members = self.cluster.view().membership().1.nodes.clone();
+            let fence = self.availability.fence();
+            let told =
+                hear(&self.cluster.peers, own, members, &self.applier, fence, self.interval).await;
+            let voters = self.cluster.view().membership().1.voters.clone();
+            let mut verdict = judge(&told, &voters);
+            if let Some(odd) = verdict.odd.remove(&own) {
+                return odd;
+            }
+            self.name_the_odd(&told, &verdict);
+            self.consider_alarm(&verdict).await;
+            if is_unanimous(&told, &voters, &verdict) {
+                // The majority only answered late, or an operator repaired the other members: writes may continue.
+                self.set_alarm(false).await;
+            }
+            let compared =
+                |told: &Told| told.samples.iter().any(|at| Some(at.index) == verdict.agreed);
+            self.consider_forgetting(told.get(&own).is_some_and(compared)).await;
+        }
     }
 
     /// Takes this member out of service, because its state differs from the majority's.
     async fn step_aside(&self, odd: &Odd) {
-        let node = &self.node;
         tracing::error!(
-            member = %node.own.member_id, index = %odd.index, own = text(&odd.own),
+            member = %self.cluster.own_id(), index = %odd.index, own = text(&odd.own),
             majority = text(&odd.others), members = ids(&odd.majority),
             "the state of this member differs from the majority's: it is not served any more"
         );
-        node.fence.raise();
-        node.raft.stand_down();
+        self.availability.fence().raise();
+        self.availability.set_ready(false);
+        self.cluster.raft.stand_down();
         // Leadership is handed over at the same time as the note is written: otherwise a disk that hangs would keep it
         // here, while the others wait.
-        let (noted, ()) = tokio::join!(self.note(odd.majority.clone()), node.drain());
+        let (noted, ()) = tokio::join!(self.note(odd.majority.clone()), self.cluster.resign());
+        let Some(noted) = noted else { return };
         match noted {
             Ok(noted) if noted.rebuilds <= STATE_REBUILDS_MAX => {
                 tracing::warn!(attempt = noted.rebuilds, "the state is fetched from the majority");
                 // The samples are lost when the process ends. So it waits until the other members have compared them,
                 // and logged which member is wrong.
-                tokio::time::sleep(2 * node.limits.state_compare_interval).await;
-                node.fence.ask_for_rebuild();
+                sleep(2 * self.interval).await;
+                self.availability.fence().ask_for_rebuild();
             }
             Ok(noted) => tracing::error!(
                 rebuilds = noted.rebuilds - 1,
@@ -98,43 +127,30 @@ impl Comparison {
                  state once more"
             ),
             Err(reason) => tracing::error!(
-                reason,
+                %reason,
                 "could not note on disk that the state is wrong: this member stays out of \
                  service; check its disk and restart it"
             ),
         }
     }
 
-    /// Keeps trying to hand leadership over until another member takes it: a fenced leader refuses the writes of the
-    /// whole cluster.
-    async fn stay_aside(&self, interval: Duration, shutdown: &Shutdown) {
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(interval) => self.node.drain().await,
-                () = shutdown.begun() => return,
-            }
-        }
-    }
-
-    /// Notes on disk that the state is wrong, and which members have the right one.
-    async fn note(&self, majority: Vec<MemberId>) -> Result<Divergence, String> {
-        let markers = self.node.markers.clone();
+    /// Notes on disk that the state is wrong, and which members have the right one; `None` if the process ends.
+    async fn note(&self, majority: Vec<MemberId>) -> Option<Result<Divergence, DataDirError>> {
+        let markers = self.markers.clone();
         let note = move || {
-            let before = markers.read().map_err(|error| error.to_string())?.divergence;
-            let rebuilds = before.rebuilds.saturating_add(1);
+            let rebuilds = markers.read()?.divergence.rebuilds.saturating_add(1);
             let noted = Divergence { fetch_from: majority, rebuilds };
-            markers.write(&Marker::Diverged(noted.clone())).map_err(|error| error.to_string())?;
-            Ok(noted)
+            markers.write(&Marker::Diverged(noted.clone())).map(|()| noted)
         };
-        self.node.readers.run(note).await.ok_or("the readers have stopped")?
+        self.readers.run(note).await
     }
 
     /// Logs once for each member that its state is wrong, and once that it is right again.
     fn name_the_odd(&self, told: &BTreeMap<MemberId, Told>, verdict: &Verdict) {
-        let mut known = self.node.odd_members();
+        let known = self.odd_members.borrow().clone();
         for (id, odd) in verdict.odd.iter().filter(|(id, _)| !known.contains(id)) {
             tracing::error!(
-                member = %id, name = self.node.name_of(*id), index = %odd.index, own = text(&odd.own),
+                member = %id, name = self.cluster.name_of(*id), index = %odd.index, own = text(&odd.own),
                 majority = text(&odd.others), members = ids(&odd.majority),
                 "the state of another member differs from the majority's"
             );
@@ -143,14 +159,14 @@ impl Comparison {
             verdict.odd.contains_key(id) || told.get(id).is_some_and(|told| told.fenced)
         };
         // The result for silent members does not change.
-        let still: BTreeSet<MemberId> =
+        let mut still: BTreeSet<MemberId> =
             known.iter().filter(|id| !told.contains_key(id) || is_odd(id)).copied().collect();
         for id in known.difference(&still) {
-            let name = self.node.name_of(*id);
+            let name = self.cluster.name_of(*id);
             tracing::info!(member = %id, name, "the state of the other member is the majority's again");
         }
-        *known = still;
-        known.extend(told.keys().filter(|id| is_odd(id)));
+        still.extend(told.keys().filter(|id| is_odd(id)));
+        self.odd_members.send_replace(still);
     }
 
     /// Stops all writes, as leader, if no majority decides which state is right.
@@ -172,7 +188,7 @@ impl Comparison {
                 index = %split.index, sides = sides(split),
                 "the states of the members differ and no majority says which one is right: alarm \
                  CORRUPT; find out which member is right, stop the others, move CURRENT out of \
-                 their member folders and start them"
+                 their member directories and start them"
             );
         }
         self.set_alarm(true).await;
@@ -180,14 +196,13 @@ impl Comparison {
 
     /// Raises or clears the alarm that names no member. Only the leader does.
     async fn set_alarm(&self, raise: bool) {
-        let node = &self.node;
-        let is_raised = node.view().alarms().contains(&(MemberId(0), AlarmKind::Corrupt));
-        if is_raised == raise || node.leader() != Some(node.own.member_id) {
+        let is_raised = self.cluster.view().alarms().contains(&(MemberId(0), AlarmKind::Corrupt));
+        if is_raised == raise || !self.cluster.leads() {
             return;
         }
         let alarm = AlarmChange { raise, member: MemberId(0), kind: AlarmKind::Corrupt };
-        match node.write(&Caller::OWN, Command::Alarm(alarm)).await {
-            Ok(_) => tracing::warn!(raise, "alarm CORRUPT"),
+        match self.writer.write_own(Command::Alarm(alarm)).await {
+            Ok(()) => tracing::warn!(raise, "alarm CORRUPT"),
             Err(error) => tracing::warn!(%error, raise, "the alarm could not be changed yet"),
         }
     }
@@ -205,14 +220,14 @@ impl Comparison {
             return;
         }
         self.agrees_since = Some(now);
-        let markers = self.node.markers.clone();
+        let markers = self.markers.clone();
         let forget = move || match markers.read() {
             Ok(noted) if noted.divergence.rebuilds > 0 => {
                 markers.write(&Marker::Diverged(Divergence::default()))
             }
             other => other.map(|_nothing_noted| ()),
         };
-        if let Some(Err(error)) = self.node.readers.run(forget).await {
+        if let Some(Err(error)) = self.readers.run(forget).await {
             tracing::warn!(%error, "could not note on disk that the state is right");
         }
     }

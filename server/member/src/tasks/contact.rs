@@ -1,37 +1,64 @@
-//! Logs changes of contact between members: a leader logs which members stop answering, and every member logs when it
-//! loses the leader and when it has one again.
+//! Follows the contact between members. A leader logs which members stop answering. Every member logs when it loses the
+//! leader and when it has one again, and asks the others for their versions.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
-use crate::node::Node;
-use crate::shutdown::Shutdown;
+use crate::cluster::Cluster;
+use crate::raft::Leadership;
 
-/// Pause between two checks for a leader while a call waits for one.
-const LOOK: Duration = Duration::from_millis(20);
+/// Time between two rounds of questions for versions. A member that starts tells its version without being asked.
+const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest time between two checks for a new leader.
+const LEADER_POLL: Duration = Duration::from_millis(200);
+
+/// Keeps the versions of the other members up to date.
+pub(super) async fn follow_versions(cluster: Cluster) {
+    loop {
+        cluster.ask_versions().await;
+        tokio::time::sleep(VERSIONS_INTERVAL).await;
+    }
+}
+
+/// Counts changes of the leader, and logs each new leader.
+pub(super) async fn follow_leadership(cluster: Cluster, leader_changes: Counter) {
+    let mut changes = cluster.raft.leadership_changes();
+    let mut known = None;
+    loop {
+        let now = cluster.raft.leader();
+        if let Some(leadership) = now
+            && known != now
+        {
+            known = now;
+            leader_changes.inc();
+            let Leadership { leader, term } = leadership;
+            tracing::info!(%leader, name = cluster.name_of(leader), %term, "leader elected");
+        }
+        // A new leader is known only after a quorum answered it, and no notification tells of that.
+        let _sooner = tokio::time::timeout(LEADER_POLL, changes.changed()).await;
+    }
+}
 
 /// As leader, logs which members stopped answering and why, and which answer again.
-pub(crate) async fn tell_silence(node: Arc<Node>, shutdown: Shutdown) {
-    let pause = Duration::from_millis(node.limits.election_ms);
+pub(super) async fn tell_silence(cluster: Cluster) {
     let mut silent = BTreeSet::new();
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = shutdown.begun() => return,
-        }
-        let now = node.silent_members();
+        tokio::time::sleep(cluster.raft.round_timeout()).await;
+        let now = silent_members(&cluster);
         for member in now.difference(&silent) {
-            let (name, reason) = (node.name_of(*member), node.proposer.peers.why(*member).await);
+            let name = cluster.name_of(*member);
+            let reason = cluster.peers.why(*member).await;
             tracing::warn!(%member, name, reason, "this member does not answer");
         }
-        if node.raft.own_leadership().is_some() {
+        if cluster.leads() {
             for member in silent.difference(&now) {
-                let name = node.name_of(*member);
+                let name = cluster.name_of(*member);
                 tracing::info!(%member, name, "this member answers again, or was removed");
             }
         }
@@ -40,23 +67,21 @@ pub(crate) async fn tell_silence(node: Arc<Node>, shutdown: Shutdown) {
 }
 
 /// Logs when this member has had no leader for longer than an election takes, and when it has one again.
-pub(crate) async fn tell_majority(node: Arc<Node>, shutdown: Shutdown) {
-    let patience = 2 * Duration::from_millis(node.limits.election_ms);
-    let (mut last_led, mut is_told) = (Instant::now(), false);
+pub(super) async fn tell_quorum(cluster: Cluster) {
+    let limit = 2 * cluster.raft.round_timeout();
+    let mut last_led = Instant::now();
+    let mut is_told = false;
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(patience / 8) => {}
-            () = shutdown.begun() => return,
-        }
-        if let Some(leader) = node.leader() {
+        tokio::time::sleep(limit / 8).await;
+        if let Some(leader) = cluster.leader() {
             if std::mem::take(&mut is_told) {
-                let name = node.name_of(leader);
+                let name = cluster.name_of(leader);
                 tracing::info!(%leader, name, "there is a leader again: this member serves writes");
             }
             last_led = Instant::now();
-        } else if !is_told && last_led.elapsed() >= patience {
+        } else if !is_told && last_led.elapsed() >= limit {
             is_told = true;
-            let others = node.others_and_why().await;
+            let others = others_and_why(&cluster).await;
             tracing::warn!(
                 others,
                 "no leader: this member reaches no majority of the cluster; writes and linearizable reads wait for one"
@@ -65,43 +90,23 @@ pub(crate) async fn tell_majority(node: Arc<Node>, shutdown: Shutdown) {
     }
 }
 
-impl Node {
-    /// Whether there is a leader, or one is elected in time. When a leader dies, the members notice at once, and its
-    /// clients reconnect to this member at the same moment.
-    pub(crate) async fn is_led_within(&self, patience: Duration) -> bool {
-        let mut changes = self.raft.leadership_changes();
-        let led = async {
-            while self.leader().is_none() {
-                // A new leader is known only after a majority answered it, and no notification tells of that.
-                let _sooner = tokio::time::timeout(LOOK, changes.changed()).await;
-            }
-        };
-        tokio::time::timeout(patience, led).await.is_ok()
-    }
+/// Why each of the other members does or does not answer.
+async fn others_and_why(cluster: &Cluster) -> String {
+    let view = cluster.view();
+    let others = view.membership().1.nodes.keys().filter(|id| **id != cluster.own_id());
+    let looks = others.map(async |id| {
+        format!("{} {id} at {}", cluster.name_of(*id), cluster.peers.why(*id).await)
+    });
+    join_all(looks).await.join("; ")
+}
 
-    /// Why each of the other members does or does not answer.
-    async fn others_and_why(&self) -> String {
-        let view = self.view();
-        let others = view.membership().1.nodes.keys().filter(|id| **id != self.own.member_id);
-        let looks = others.map(async |id| {
-            format!("{} {id} at {}", self.name_of(*id), self.proposer.peers.why(*id).await)
-        });
-        join_all(looks).await.join("; ")
+/// Members from which this leader has heard nothing for an election timeout; none if this member does not lead.
+fn silent_members(cluster: &Cluster) -> BTreeSet<MemberId> {
+    if !cluster.leads() {
+        return BTreeSet::new();
     }
-
-    /// A member's name; empty until the member has published it.
-    pub(crate) fn name_of(&self, member: MemberId) -> String {
-        let view = self.view();
-        view.members().present.get(&member).map(|member| member.name.clone()).unwrap_or_default()
-    }
-
-    /// Members from which this leader has heard nothing for an election timeout; none if this member does not lead.
-    fn silent_members(&self) -> BTreeSet<MemberId> {
-        if self.raft.own_leadership().is_none() {
-            return BTreeSet::new();
-        }
-        let (view, seen) = (self.view(), self.raft.seen());
-        let members = view.membership().1.nodes.keys().copied();
-        members.filter(|member| !seen.connected.contains(member)).collect()
-    }
+    let view = cluster.view();
+    let seen = cluster.raft.seen();
+    let members = view.membership().1.nodes.keys().copied();
+    members.filter(|member| !seen.connected.contains(member)).collect()
 }

@@ -1,35 +1,38 @@
 //! Explains why a new cluster does not form: founders are missing, or refuse this member.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::ids::{Index, MemberId};
 
-use crate::node::Node;
+use super::supervisor::Done;
+use crate::cluster::Cluster;
 use crate::peer::pool::CallError;
-use crate::shutdown::Shutdown;
+
+/// Most founders refuse this member; one of them gave this reason.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0}; --initial-cluster and --initial-cluster-token must be the same on all founding members; to join a cluster \
+     that runs already, add this member with `kvctl member add` and start it with --initial-cluster-state=existing"
+)]
+pub(super) struct Refused(String);
 
 /// Checks until the first entry is applied. If most founders refuse this member, its flags are wrong, and it stops.
-pub(crate) async fn explain(
-    node: Arc<Node>,
+pub(super) async fn explain(
+    cluster: Cluster,
     founders: BTreeMap<MemberId, Vec<String>>,
-    shutdown: Shutdown,
-) {
-    let limit = Duration::from_millis(node.limits.election_ms);
+) -> Result<Done, Refused> {
+    let limit = cluster.raft.round_timeout();
     let mut is_told = false;
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(limit) => {}
-            () = shutdown.begun() => return,
+        tokio::time::sleep(limit).await;
+        if cluster.view().at().index > Index(0) {
+            return Ok(Done);
         }
-        if node.view().at().index > Index(0) {
-            return;
-        }
-        let others = founders.iter().filter(|(id, _)| **id != node.own.member_id);
-        let greetings = others.map(|(id, urls)| node.proposer.peers.greet(*id, urls, limit));
-        let (mut refusals, mut silent) = (Vec::new(), Vec::new());
+        let others = founders.iter().filter(|(id, _)| **id != cluster.own_id());
+        let greetings = others.map(|(id, urls)| cluster.peers.greet(*id, urls, limit));
+        let mut refusals = Vec::new();
+        let mut silent = Vec::new();
         for answer in join_all(greetings).await {
             match answer {
                 Ok(_) => {}
@@ -38,12 +41,7 @@ pub(crate) async fn explain(
             }
         }
         if 2 * refusals.len() > founders.len() {
-            return node.fatal.raise(format!(
-                "{}; --initial-cluster and --initial-cluster-token must be the same on all founding members; to join a \
-                 cluster that runs already, add this member with `kvctl member add` and start it with \
-                 --initial-cluster-state=existing",
-                refusals.swap_remove(0)
-            ));
+            return Err(Refused(refusals.swap_remove(0)));
         }
         // All founders may be there and still be choosing a leader: on a busy machine that takes longer than one
         // timeout.

@@ -1,84 +1,141 @@
-//! Starts a member's background tasks, which run until it stops.
+//! The background tasks of a member. This file starts all of them, each with the handles that it uses.
 
 mod alarms;
 mod avoidance;
+mod checkpoints;
 mod compactor;
 mod comparison;
 mod contact;
-pub(crate) mod founding;
-pub(crate) mod quota;
-pub(crate) mod reclaim;
-pub(crate) mod removal;
+mod founding;
+mod new_voters;
+mod quota;
+mod ready;
+mod reclaim;
+mod removal;
 mod succession;
+mod supervisor;
 mod token_key;
-pub(crate) mod upkeep;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use kvd_core::checkpoint::Meta;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use self::reclaim::Asked;
-use self::upkeep::Retention;
-use crate::node::{Node, Parts};
-use crate::quorum::members;
-use crate::{availability, cluster};
+use self::checkpoints::Purge;
+use self::comparison::Comparison;
+use self::ready::Readiness;
+use self::reclaim::Reclaim;
+use self::removal::Removal;
+pub(crate) use self::supervisor::Tasks;
+use self::supervisor::{Done, Until};
+use crate::apply::Applier;
+use crate::handles::Handles;
+use crate::raft::Checkpoints;
+use crate::request::{Defragment, Quota, Requests};
+use crate::stores::turns::Turns;
+use crate::threads::ReaderPool;
 
-impl Parts<'_> {
-    pub(crate) fn take_up_duties(
-        &self,
-        node: &Arc<Node>,
-        checkpoints_noted: watch::Receiver<()>,
-        room_asked: mpsc::Receiver<Asked>,
+/// The tasks behind the queues of requests, as the constructors of these queues return them.
+pub(crate) struct Queues {
+    pub(crate) proposals: BoxFuture<'static, ()>,
+    pub(crate) reads: BoxFuture<'static, ()>,
+    pub(crate) renewals_to_leader: BoxFuture<'static, ()>,
+    pub(crate) renewals: BoxFuture<'static, ()>,
+}
+
+/// The inputs that only one task of the upkeep has.
+pub(crate) struct Upkeep {
+    /// Notifies of each durable checkpoint.
+    pub(crate) checkpoints: watch::Receiver<()>,
+    pub(crate) defragments: mpsc::Receiver<Defragment>,
+    /// The threads that free disk space, and their turns to build a new store.
+    pub(crate) aside: ReaderPool,
+    pub(crate) turns: Turns,
+    /// Whether the member founds its cluster.
+    pub(crate) founds: bool,
+}
+
+impl Tasks {
+    /// Starts the only task that must run before consensus does: openraft replays the log when it starts, and a long
+    /// replay makes checkpoints. The result is for [`Upkeep::checkpoints`].
+    pub(crate) fn start_before_consensus(
+        &mut self,
+        applier: Applier,
+        checkpoints: Checkpoints,
+        durable: mpsc::Receiver<(u64, Meta)>,
+    ) -> watch::Receiver<()> {
+        let (noted, receiver) = watch::channel(());
+        let task = checkpoints::note_durable(applier, checkpoints, durable, noted);
+        self.spawn("durable checkpoints", Until::Stopped, &Handle::current(), task);
+        receiver
+    }
+
+    /// Starts the tasks that serve requests. Most run on the clients' runtime: waking the callers is cheap there, unless
+    /// clients have threads of their own, and watchers must not delay consensus.
+    pub(crate) fn start_serving(&mut self, handles: &Handles<'_>, queues: Queues) {
+        let clients = &handles.world.clients;
+        let watches = || Arc::clone(&handles.watches);
+        self.spawn("forwarding", Until::Stopped, clients, queues.proposals);
+        self.spawn("read rounds", Until::Stopped, clients, queues.reads);
+        self.spawn("watch hub", Until::Stopped, clients, watches().follow());
+        self.spawn("watch catch-up", Until::Stopped, clients, watches().catch_up());
+        self.spawn("renewals to the leader", Until::Shutdown, clients, queues.renewals_to_leader);
+        self.upkeep("lease renewals", queues.renewals);
+        self.upkeep("lease expiry", Arc::clone(&handles.leases).end_expired().map(|()| Done));
+    }
+
+    /// Starts the tasks that keep the member and its cluster in order, on the runtime of consensus.
+    pub(crate) fn start_upkeep(
+        &mut self,
+        handles: &Handles<'_>,
+        requests: &Requests,
+        inputs: Upkeep,
     ) {
-        let shutdown = self.world.shutdown.clone();
-        let retention = Retention::of_entries(self.config.snapshot_catchup_entries);
-        let applier = node.applier.clone();
-        tokio::spawn(upkeep::follow_checkpoints(
-            Arc::clone(node),
-            self.log.clone(),
-            retention,
-            checkpoints_noted,
-        ));
-        tokio::spawn(upkeep::checkpoint_regularly(applier, shutdown.clone()));
-        tokio::spawn(upkeep::follow_leadership(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(upkeep::set_cluster_version(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(quota::watch_quota(Arc::clone(node), shutdown.clone()));
-        let (stores, kept) = (Arc::clone(&self.world.stores), self.config.auto_compaction);
-        tokio::spawn(compactor::compact(Arc::clone(node), kept, shutdown.clone()));
-        tokio::spawn(reclaim::reclaim(
-            Arc::clone(node),
-            room_asked,
-            Arc::clone(&stores),
-            shutdown.clone(),
-        ));
-        tokio::spawn(members::seat_members(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(contact::tell_silence(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(contact::tell_majority(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(alarms::tell(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(succession::follow(Arc::clone(node), self.peers.clone(), shutdown.clone()));
-        if self.config.avoids_leadership {
-            tokio::spawn(avoidance::avoid_leadership(Arc::clone(node), shutdown.clone()));
+        let Handles { config, world, .. } = handles;
+        let cluster = || handles.cluster.clone();
+        let availability = || Arc::clone(&handles.availability);
+        let writer = || Arc::clone(&requests.writer);
+        let heartbeat = Duration::from_millis(config.limits.heartbeat_ms);
+
+        let raft = handles.cluster.raft.clone();
+        self.upkeep("consensus", async move { Err::<(), _>(raft.failed().await) });
+        if inputs.founds {
+            self.upkeep("founding", founding::explain(cluster(), config.founders.clone()));
         }
-        let started_with = self.config.founders.clone();
-        tokio::spawn(removal::notice(Arc::clone(node), started_with, shutdown.clone()));
-        tokio::spawn(cluster::follow(Arc::clone(node), shutdown.clone()));
-        let random = Arc::clone(&self.world.random);
-        tokio::spawn(token_key::replace(Arc::clone(node), random, shutdown.clone()));
-        tokio::spawn(availability::keep(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(comparison::compare(Arc::clone(node), shutdown.clone()));
-        tokio::spawn(upkeep::become_ready(
-            Arc::clone(node),
-            self.config.name.clone(),
-            self.config.client_urls.clone(),
-            shutdown,
-        ));
-        let (watched, fatal) = (node.raft.clone(), self.world.fatal.clone());
-        let shutdown = self.world.shutdown.clone();
-        tokio::spawn(async move {
-            let reason = watched.failed().await;
-            if !shutdown.is_begun() {
-                fatal.raise(reason);
-            }
-        });
+        self.upkeep("readiness", Readiness::new(handles, requests).run());
+        self.upkeep("cluster version", ready::set_cluster_version(cluster(), writer()));
+
+        self.upkeep("checkpoints", checkpoints::make_regularly(handles.applier.clone()));
+        self.upkeep("log purge", Purge::new(handles).run(inputs.checkpoints));
+        let reclaim = Reclaim::new(handles, inputs.aside, inputs.turns);
+        self.upkeep("defragmentation", reclaim.run(inputs.defragments));
+        if let Some(keep) = config.auto_compaction {
+            self.upkeep("auto compaction", compactor::compact(cluster(), writer(), keep));
+        }
+        let clears_alarm = config.limits.clears_alarm;
+        self.upkeep("quota", quota::watch(cluster(), writer(), Quota::new(handles), clears_alarm));
+        self.upkeep("alarms", alarms::tell(cluster()));
+        self.upkeep("state comparison", Comparison::new(handles, writer()).run());
+        let random = Arc::clone(&world.random);
+        self.upkeep("token secret", token_key::replace(cluster(), writer(), random));
+
+        let leader_changes = handles.leader_changes.clone();
+        self.upkeep("leadership", contact::follow_leadership(cluster(), leader_changes));
+        self.upkeep("silent members", contact::tell_silence(cluster()));
+        self.upkeep("lost quorum", contact::tell_quorum(cluster()));
+        self.upkeep("versions", contact::follow_versions(cluster()));
+        let fence = handles.availability.fence().clone();
+        self.upkeep("succession", succession::follow(cluster(), fence, heartbeat));
+        if config.avoids_leadership {
+            let avoid = avoidance::avoid_leadership(cluster(), availability(), heartbeat);
+            self.upkeep("avoiding leadership", avoid);
+        }
+        self.upkeep("new voters", new_voters::promote(cluster(), Arc::clone(&handles.changes)));
+        self.upkeep("removal", Removal::new(handles).run());
+        self.upkeep("presence", removal::keep_presence(cluster(), availability()));
     }
 }

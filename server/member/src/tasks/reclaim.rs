@@ -16,45 +16,21 @@ use std::time::Duration;
 use kvd_core::checkpoint::StoreError;
 use kvd_core::view::Sparse;
 use kvd_storage::space::Level;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::apply::Applier;
+use crate::fence::Fence;
+use crate::handles::Handles;
 use crate::limits::{
-    HISTORY_BYTES, HISTORY_REVISIONS_PER_KEY, RECLAIM_ASKED_MAX, RECLAIM_LOOK, RECLAIM_PAUSE,
-    RECLAIM_RATIO_PERCENT, RECLAIM_RETRY, RECLAIM_SPARE_BYTES, RECLAIM_WORTH_BYTES,
+    HISTORY_BYTES, HISTORY_REVISIONS_PER_KEY, RECLAIM_LOOK, RECLAIM_PAUSE, RECLAIM_RATIO_PERCENT,
+    RECLAIM_RETRY, RECLAIM_SPARE_BYTES, RECLAIM_WORTH_BYTES,
 };
-use crate::node::Node;
-use crate::shutdown::Shutdown;
+use crate::raft::Checkpoints;
+use crate::request::{Defragment, ReclaimError};
 use crate::stores::turns::{Turn, Turns};
 use crate::stores::{Renewed, Stores};
 use crate::threads::ReaderPool;
-
-/// Tells a waiting client whether disk space was freed.
-pub(crate) type Asked = oneshot::Sender<Result<(), String>>;
-
-/// Asks for disk space to be freed.
-pub(crate) struct Reclaim {
-    asks: mpsc::Sender<Asked>,
-    turns: Turns,
-    /// Threads that do the work, apart from those that serve reads.
-    aside: ReaderPool,
-}
-
-impl Reclaim {
-    /// `turns` ensures that only one new store is built at a time. The receiver is for [`reclaim`].
-    pub(crate) fn new(turns: Turns, aside: ReaderPool) -> (Self, mpsc::Receiver<Asked>) {
-        let (asks, asked) = mpsc::channel(RECLAIM_ASKED_MAX);
-        (Self { asks, turns, aside }, asked)
-    }
-
-    /// Frees disk space, and returns when that is done.
-    pub(crate) async fn now(&self) -> Result<(), String> {
-        let stopping = || "the member is stopping".to_owned();
-        let (done, answer) = oneshot::channel();
-        self.asks.send(done).await.map_err(|_closed| stopping())?;
-        answer.await.map_err(|_closed| stopping())?
-    }
-}
 
 /// Size of a state in bytes: the space it takes on disk, and its live data.
 #[derive(Clone, Copy, Debug)]
@@ -64,10 +40,6 @@ struct Size {
 }
 
 impl Size {
-    fn of(node: &Node) -> Self {
-        Self { taken: (node.db_size)(), alive: node.view().live_bytes() }
-    }
-
     /// Whether enough can be freed: the state takes much more than its live data, and much more than the same amount of
     /// data took after the last rewrite. The second condition is needed because small records take more space than
     /// large ones.
@@ -85,146 +57,175 @@ impl Size {
     }
 }
 
-/// Tells the system to drop a state that is mostly history from its page cache. Otherwise a compaction would free that
-/// memory all at once: a virtual machine that returns gigabytes to its host blocks the disk meanwhile, and the log with
-/// it.
-async fn uncache_history(node: &Node, stores: &dyn Stores) {
-    let view = node.view();
-    let count = move || is_mostly_history(view.records(), view.count());
-    // This must not run on the `aside` threads: counting holds a lock that writes wait for, and those threads get
-    // little processor time, so they could hold it for long.
-    if node.readers.run(count).await == Some(true) {
-        let store = stores.live();
-        node.reclaim.aside.run(move || store.expect_no_reads()).await;
-    }
-}
-
 /// Whether most of a state is older revisions of its keys, which are rarely read.
 fn is_mostly_history(records: u64, keys: u64) -> bool {
     records / HISTORY_REVISIONS_PER_KEY > keys
 }
 
-/// Frees disk space when enough can be freed, and whenever a client asks.
-pub(crate) async fn reclaim(
-    node: Arc<Node>,
-    mut asked: mpsc::Receiver<Asked>,
+/// Frees disk space.
+pub(super) struct Reclaim {
+    applier: Applier,
+    checkpoints: Checkpoints,
     stores: Arc<dyn Stores>,
-    shutdown: Shutdown,
-) {
-    let (mut last, mut not_before) = (None, Instant::now());
-    loop {
-        let mut askers: Vec<Asked> = tokio::select! {
-            asker = asked.recv() => asker.into_iter().collect(),
-            () = tokio::time::sleep(RECLAIM_LOOK) => Vec::new(),
-            () = shutdown.begun() => return,
-        };
-        let before = Size::of(&node);
-        if before.taken > HISTORY_BYTES {
-            uncache_history(&node, &*stores).await;
-        }
-        // During a compaction, the copy would include history that is about to be removed.
-        let is_due = Instant::now() >= not_before
-            && before.is_worth_it(last)
-            && !node.applier.pins().is_compacting();
-        if askers.is_empty() && !is_due || node.fence.is_raised() {
-            continue;
-        }
-        // One run answers all clients that have asked by now.
-        askers.extend(std::iter::from_fn(|| asked.try_recv().ok()));
-        let began = Instant::now();
-        let done = tokio::select! {
-            done = pack_and_renew(&node, &*stores) => done,
-            () = shutdown.begun() => return,
-        };
-        let after = Size::of(&node);
-        match &done {
-            Ok(()) => {
-                last = Some(after);
-                tracing::info!(
-                    bytes_before = before.taken,
-                    bytes_after = after.taken,
-                    bytes_alive = after.alive,
-                    seconds = began.elapsed().as_secs(),
-                    "room was given back to the device"
-                );
-            }
-            Err(reason) => {
-                not_before = Instant::now() + RECLAIM_RETRY;
-                tracing::info!(%reason, "no disk space was freed; the member will try again later");
-            }
-        }
-        for asker in askers {
-            let _asker_gone = asker.send(done.clone());
+    space: watch::Receiver<Level>,
+    fence: Fence,
+    readers: ReaderPool,
+    /// Threads that do the work, apart from those that serve reads.
+    aside: ReaderPool,
+    /// Ensures that only one new store is built at a time.
+    turns: Turns,
+}
+
+impl Reclaim {
+    pub(super) fn new(handles: &Handles<'_>, aside: ReaderPool, turns: Turns) -> Self {
+        Self {
+            applier: handles.applier.clone(),
+            checkpoints: handles.checkpoints.clone(),
+            stores: Arc::clone(&handles.world.stores),
+            space: handles.world.space.clone(),
+            fence: handles.availability.fence().clone(),
+            readers: handles.readers.clone(),
+            aside,
+            turns,
         }
     }
-}
 
-async fn pack_and_renew(node: &Node, stores: &dyn Stores) -> Result<(), String> {
-    pack(node).await?;
-    let turn = node.reclaim.turns.take_if_free().ok_or("a snapshot is being received")?;
-    renew(node, stores, turn).await
-}
-
-/// Repacks sparse blocks, from the oldest to the newest.
-async fn pack(node: &Node) -> Result<(), String> {
-    let mut after = None;
-    loop {
-        let generation = node.checkpoints.generation();
-        let (view, began) = (node.view(), Instant::now());
-        let read = node.reclaim.aside.run(move || view.sparse_after(after));
-        let read = node.applier.beside_slow_read(read).await;
-        let sparse = read.ok_or("the member is stopping")?.map_err(|error| {
-            let reason = error.into_fatal().to_string();
-            node.fatal.raise(reason.clone());
-            reason
-        })?;
-        let Some(sparse) = sparse else { break };
-        after = Some(Sparse::last(&sparse));
-        // Larger steps than a checkpoint would delay writes.
-        if node.applier.merge(generation, sparse).await.map_err(|error| error.to_string())? {
-            node.checkpoints.of_now(&node.applier).await.map_err(|error| error.to_string())?;
-        }
-        tokio::time::sleep(began.elapsed()).await;
-    }
-    // The next step copies the last checkpoint, so there must be one.
-    node.checkpoints.of_now(&node.applier).await.map_err(|error| error.to_string())
-}
-
-/// Copies the store into a new one, step by step.
-async fn renew(node: &Node, stores: &dyn Stores, turn: Turn) -> Result<(), String> {
-    let failed = |error: StoreError| {
-        node.fatal.raise(error.to_string());
-        error.to_string()
-    };
-    let level_before = *node.space.borrow();
-    let spare = if level_before == Level::Plenty { RECLAIM_SPARE_BYTES } else { 0 };
-    let alive = node.view().live_bytes();
-    let mut renewal = match stores.renew(alive + alive / 2 + spare, turn) {
-        Err(StoreError::NoSpace) => return Err("the disk has no room for a copy".to_owned()),
-        other => other.map_err(failed)?,
-    };
-    loop {
-        let began = Instant::now();
-        let step = move || {
-            let renewed = renewal.step();
-            (renewal, renewed)
-        };
-        let (back, renewed) = node.reclaim.aside.run(step).await.ok_or("the member is stopping")?;
-        renewal = back;
-        let in_vain = match renewed.map_err(failed)? {
-            Renewed::Entirely => return Ok(()),
-            Renewed::Vain => "the disk has no room, or clients write too much",
-            Renewed::Partly if node.reclaim.turns.is_wanted() => "a snapshot is being received",
-            Renewed::Partly if *node.space.borrow() < level_before => "the disk runs low on space",
-            Renewed::Partly => {
-                let pause = RECLAIM_PAUSE * began.elapsed().max(Duration::from_millis(1));
-                tokio::time::sleep(pause).await;
+    /// Frees disk space when enough can be freed, and whenever a client asks.
+    pub(super) async fn run(
+        self,
+        mut asked: mpsc::Receiver<Defragment>,
+    ) -> Result<(), ReclaimError> {
+        let mut last = None;
+        let mut not_before = Instant::now();
+        loop {
+            let mut askers = tokio::select! {
+                biased;
+                Some(asker) = asked.recv() => vec![asker],
+                () = tokio::time::sleep(RECLAIM_LOOK) => Vec::new(),
+            };
+            let before = self.size();
+            if before.taken > HISTORY_BYTES {
+                self.uncache_history().await;
+            }
+            // During a compaction, the copy would include history that is about to be removed.
+            let is_due = Instant::now() >= not_before
+                && before.is_worth_it(last)
+                && !self.applier.pins().is_compacting();
+            if askers.is_empty() && !is_due || self.fence.is_raised() {
                 continue;
             }
-        };
-        node.reclaim.aside.run(move || renewal.give_up()).await;
-        return Err(in_vain.to_owned());
+            // One run answers all clients that have asked by now.
+            askers.extend(std::iter::from_fn(|| asked.try_recv().ok()));
+            let began = Instant::now();
+            let done = self.pack_and_renew().await;
+            let after = self.size();
+            match &done {
+                Ok(()) => {
+                    last = Some(after);
+                    tracing::info!(
+                        bytes_before = before.taken,
+                        bytes_after = after.taken,
+                        bytes_alive = after.alive,
+                        seconds = began.elapsed().as_secs(),
+                        "room was given back to the device"
+                    );
+                }
+                Err(ReclaimError::Fatal(_)) => return done,
+                Err(reason) => {
+                    not_before = Instant::now() + RECLAIM_RETRY;
+                    tracing::info!(%reason, "no disk space was freed; the member will try again later");
+                }
+            }
+            for asker in askers {
+                let _asker_gone = asker.send(done.clone());
+            }
+        }
     }
+
+    async fn pack_and_renew(&self) -> Result<(), ReclaimError> {
+        self.pack().await?;
+        let turn = self.turns.take_if_free().ok_or(ReclaimError::Snapshot)?;
+        self.renew(turn).await
+    }
+
+    /// Repacks sparse blocks, from the oldest to the newest.
+    async fn pack(&self) -> Result<(), ReclaimError> {
+        let mut after = None;
+        loop {
+            let generation = self.checkpoints.generation();
+            let view = self.applier.published().view();
+            let began = Instant::now();
+            let read = self.aside.run(move || view.sparse_after(after));
+            let read = self.applier.beside_slow_read(read).await;
+            let sparse =
+                read.ok_or(ReclaimError::Stopping)?.map_err(|error| fatal(error.into_fatal()))?;
+            let Some(sparse) = sparse else { break };
+            after = Some(Sparse::last(&sparse));
+            // Larger steps than a checkpoint would delay writes.
+            if self.applier.merge(generation, sparse).await? {
+                self.checkpoints.of_now(&self.applier).await?;
+            }
+            tokio::time::sleep(began.elapsed()).await;
+        }
+        // The next step copies the last checkpoint, so there must be one.
+        Ok(self.checkpoints.of_now(&self.applier).await?)
+    }
+
+    /// Copies the store into a new one, step by step.
+    async fn renew(&self, turn: Turn) -> Result<(), ReclaimError> {
+        let level_before = *self.space.borrow();
+        let spare = if level_before == Level::Plenty { RECLAIM_SPARE_BYTES } else { 0 };
+        let alive = self.applier.published().view().live_bytes();
+        let mut renewal = match self.stores.renew(alive + alive / 2 + spare, turn) {
+            Err(StoreError::NoSpace) => return Err(ReclaimError::NoSpace),
+            other => other.map_err(fatal)?,
+        };
+        loop {
+            let began = Instant::now();
+            let step = move || {
+                let renewed = renewal.step();
+                (renewal, renewed)
+            };
+            let (back, renewed) = self.aside.run(step).await.ok_or(ReclaimError::Stopping)?;
+            renewal = back;
+            let in_vain = match renewed.map_err(fatal)? {
+                Renewed::Entirely => return Ok(()),
+                Renewed::Vain => ReclaimError::Unfinished,
+                Renewed::Partly if self.turns.is_wanted() => ReclaimError::Snapshot,
+                Renewed::Partly if *self.space.borrow() < level_before => ReclaimError::LowSpace,
+                Renewed::Partly => {
+                    let pause = RECLAIM_PAUSE * began.elapsed().max(Duration::from_millis(1));
+                    tokio::time::sleep(pause).await;
+                    continue;
+                }
+            };
+            self.aside.run(move || renewal.give_up()).await;
+            return Err(in_vain);
+        }
+    }
+
+    /// Tells the system to drop a state that is mostly history from its page cache. Otherwise a compaction would free that
+    /// memory all at once: a virtual machine that returns gigabytes to its host blocks the disk meanwhile, and the log with
+    /// it.
+    async fn uncache_history(&self) {
+        let view = self.applier.published().view();
+        let count = move || is_mostly_history(view.records(), view.count());
+        // This must not run on the `aside` threads: counting holds a lock that writes wait for, and those threads get
+        // little processor time, so they could hold it for long.
+        if self.readers.run(count).await == Some(true) {
+            let store = self.stores.live();
+            self.aside.run(move || store.expect_no_reads()).await;
+        }
+    }
+
+    fn size(&self) -> Size {
+        let taken = self.stores.live().size_bytes().unwrap_or(0);
+        Size { taken, alive: self.applier.published().view().live_bytes() }
+    }
+}
+
+fn fatal(error: impl std::error::Error + Send + Sync + 'static) -> ReclaimError {
+    ReclaimError::Fatal(Arc::new(error))
 }
 
 #[cfg(test)]

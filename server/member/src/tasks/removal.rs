@@ -9,68 +9,119 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
 use kvd_core::mutants::{Mutant, active};
-use kvd_storage::datadir::Marker;
-use tokio::time::Instant;
+use kvd_storage::datadir::{Marker, MarkerFiles};
+use tokio::time::{Instant, sleep};
 
+use super::supervisor::Done;
+use crate::availability::{Availability, PULSE, Presence};
+use crate::cluster::Cluster;
+use crate::handles::Handles;
 use crate::limits::GREETING;
-use crate::node::Node;
-use crate::shutdown::Shutdown;
+use crate::threads::ReaderPool;
 
 /// Members with their peer URLs.
 type Members = BTreeMap<MemberId, Vec<String>>;
 
-/// Stops this member once it no longer belongs to the cluster. A member that misses its leader asks the others for the
-/// reason: at once, then once per election timeout.
-///
-/// Until its state contains the member itself, it asks those that it was started with. A new member may be removed before
-/// it has applied any entry.
-pub(crate) async fn notice(node: Arc<Node>, started_with: Members, shutdown: Shutdown) {
-    let look = Duration::from_millis(node.limits.heartbeat_ms);
-    let pause = Duration::from_millis(node.limits.election_ms);
-    let mut asked: Option<Instant> = None;
-    let peers = &node.proposer.peers;
+/// Notices the removal of this member.
+pub(super) struct Removal {
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    readers: ReaderPool,
+    markers: MarkerFiles,
+    /// The members to ask until the state contains this one. A new member may be removed before it has applied any entry.
+    started_with: Members,
+    interval: Duration,
+}
+
+impl Removal {
+    pub(super) fn new(handles: &Handles<'_>) -> Self {
+        Self {
+            cluster: handles.cluster.clone(),
+            availability: Arc::clone(&handles.availability),
+            readers: handles.readers.clone(),
+            markers: handles.world.markers.clone(),
+            started_with: handles.config.founders.clone(),
+            interval: Duration::from_millis(handles.config.limits.heartbeat_ms),
+        }
+    }
+
+    /// Stops this member for good once it was removed. The removal is noted on disk first, because at the next start
+    /// there may be no other member left to report it.
+    pub(super) async fn run(self) -> Done {
+        self.until_removed().await;
+        tracing::warn!(member = %self.cluster.own_id(), "this member was removed from the cluster and stops");
+        self.cluster.peers.note_removed();
+        let note = move || self.markers.write(&Marker::Removed(true));
+        if let Some(Err(error)) = self.readers.run(note).await {
+            tracing::warn!(%error, "could not note on disk that this member was removed");
+        }
+        self.availability.note_removed();
+        Done
+    }
+
+    /// A member that misses its leader asks the others for the reason: at once, then once per election timeout.
+    async fn until_removed(&self) {
+        let Cluster { raft, peers, published } = &self.cluster;
+        let mut asked: Option<Instant> = None;
+        loop {
+            tokio::select! {
+                biased;
+                () = peers.told_removed() => return,
+                () = sleep(self.interval) => {}
+            }
+            if active(Mutant::RemovedGoesOn) {
+                continue;
+            }
+            let view = published.view();
+            let nodes = &view.membership().1.nodes;
+            if !nodes.is_empty() {
+                peers.keep(|member| nodes.contains_key(&member));
+            }
+            if view.members().removed.contains(&raft.own_id()) {
+                return;
+            }
+            if raft.misses_leader() && asked.is_none_or(|at| at.elapsed() >= raft.round_timeout()) {
+                let has_joined = nodes.contains_key(&raft.own_id());
+                ask(&self.cluster, if has_joined { nodes } else { &self.started_with }).await;
+                asked = Some(Instant::now());
+            }
+        }
+    }
+}
+
+/// Records that the process runs, and asks the other members after it was frozen.
+pub(super) async fn keep_presence(cluster: Cluster, availability: Arc<Availability>) {
+    let presence = availability.presence();
+    let _recording = Recording(presence);
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(look) => {}
-            () = peers.told_removed() => return leave(&node).await,
-            () = shutdown.begun() => return,
+        sleep(PULSE).await;
+        if !presence.is_certain() {
+            tracing::warn!(
+                "this process stood still; asking the other members whether this one was removed"
+            );
+            let members = cluster.view().membership().1.nodes.clone();
+            ask(&cluster, &members).await;
         }
-        if active(Mutant::RemovedGoesOn) {
-            continue;
+        if !cluster.peers.is_removed() {
+            presence.confirm(presence.now());
         }
-        let view = node.view();
-        let nodes = &view.membership().1.nodes;
-        if !nodes.is_empty() {
-            peers.keep(|member| nodes.contains_key(&member));
-        }
-        if view.members().removed.contains(&node.own.member_id) {
-            return leave(&node).await;
-        }
-        if node.raft.misses_leader() && asked.is_none_or(|asked| asked.elapsed() >= pause) {
-            let has_joined = nodes.contains_key(&node.own.member_id);
-            ask(&node, if has_joined { nodes } else { &started_with }).await;
-            asked = Some(Instant::now());
-        }
+    }
+}
+
+/// Ends with the task that records the time. Otherwise the last requests of a stopping member would take the missing
+/// records for a standstill, and wait.
+struct Recording<'a>(&'a Presence);
+
+impl Drop for Recording<'_> {
+    fn drop(&mut self) {
+        self.0.confirm(u64::MAX);
     }
 }
 
 /// Asks the other members whether this one was removed; [`crate::peer::pool::Peers::is_removed`] has the answer.
-pub(crate) async fn ask(node: &Node, members: &Members) {
-    let others = members.iter().filter(|(id, _)| **id != node.own.member_id);
+async fn ask(cluster: &Cluster, members: &Members) {
+    let others = members.iter().filter(|(id, _)| **id != cluster.own_id());
     // Clients may wait for these answers.
-    let limit = Duration::from_millis(node.limits.election_ms).min(GREETING);
-    join_all(others.map(|(id, urls)| node.proposer.peers.greet(*id, urls, limit))).await;
-}
-
-/// Stops this member for good. The removal is noted on disk first, because at the next start there may be no other
-/// member left to report it.
-async fn leave(node: &Node) {
-    tracing::warn!(member = %node.own.member_id, "this member was removed from the cluster and stops");
-    node.proposer.peers.note_removed();
-    let markers = node.markers.clone();
-    if let Some(Err(error)) = node.readers.run(move || markers.write(&Marker::Removed(true))).await
-    {
-        tracing::warn!(%error, "could not note on disk that this member was removed");
-    }
-    node.removed.begin();
+    let limit = cluster.raft.round_timeout().min(GREETING);
+    join_all(others.map(|(id, urls)| cluster.peers.greet(*id, urls, limit))).await;
 }

@@ -6,13 +6,10 @@ use std::time::Duration;
 
 use kvd_core::auth::AuthChange;
 use kvd_core::command::Command;
-use kvd_core::ids::Index;
-use kvd_core::view::View;
 
-use crate::Caller;
-use crate::node::Node;
+use crate::cluster::Cluster;
 use crate::peer::identity::BOUNDS_SINCE;
-use crate::shutdown::Shutdown;
+use crate::request::Writer;
 use crate::threads::log_lane::{Random, draw};
 
 /// Time between two checks. The first logins of a restored cluster wait at most this long.
@@ -22,46 +19,20 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const KEY_NUMBERS: usize = 4;
 
 /// As leader, replaces the secret whenever that is needed and possible.
-pub(crate) async fn replace(node: Arc<Node>, random: Random, shutdown: Shutdown) {
+pub(super) async fn replace(cluster: Cluster, writer: Arc<Writer>, random: Random) {
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
-            () = shutdown.begun() => return,
-        }
-        let auth = node.auth();
+        tokio::time::sleep(INTERVAL).await;
+        let auth = Arc::clone(cluster.view().auth());
         // No earlier release can open a state without a secret, so members that are down need not be asked.
-        let is_possible = || auth.lacks_token_key() || node.members_know(BOUNDS_SINCE);
-        if !(auth.needs_token_key() && node.leads() && is_possible()) {
+        let is_possible = || auth.lacks_token_key() || cluster.members_know(BOUNDS_SINCE);
+        if !(auth.needs_token_key() && cluster.leads() && is_possible()) {
             continue;
         }
         let token_key = (0..KEY_NUMBERS).flat_map(|_| draw(&random).to_be_bytes()).collect();
         let replace = Command::Auth(AuthChange::ReplaceTokenKey { token_key });
-        match node.write(&Caller::OWN, replace).await {
-            Ok(_) => tracing::info!("tokens have a new secret: clients must log in again"),
+        match writer.write_own(replace).await {
+            Ok(()) => tracing::info!("tokens have a new secret: clients must log in again"),
             Err(error) => tracing::debug!(%error, "tokens have no new secret yet"),
         }
-    }
-}
-
-impl Node {
-    /// Marks the secret of a change that turns authentication on as private, if no member writes it into files.
-    pub(crate) async fn keep_token_key_private(&self, change: &mut AuthChange) {
-        let AuthChange::Enable { token_key } = change else { return };
-        if !self.members_know(BOUNDS_SINCE) {
-            // Otherwise a member that has just started would cause the first tokens to become invalid a moment later.
-            self.ask_versions().await;
-        }
-        if self.members_know(BOUNDS_SINCE) {
-            *change = AuthChange::EnablePrivately { token_key: token_key.clone() };
-        }
-    }
-
-    /// A View at this index or later that has a secret, if it needs one.
-    pub(crate) async fn view_with_token_key(&self, index: Index) -> View {
-        let mut view = self.published.at_least(index).await;
-        while view.auth().lacks_token_key() {
-            view = self.published.at_least(view.at().index.next()).await;
-        }
-        view
     }
 }

@@ -25,7 +25,7 @@ use crate::User;
 use crate::budget::Budget;
 use crate::limits::WATCHERS_PER_STREAM_MAX;
 
-pub(crate) use self::deliver::Delivering;
+pub(crate) use self::deliver::{Delivering, Delivery};
 
 /// The reason for refusing a watch beyond a limit.
 pub const TOO_MANY: &str = "etcdserver: too many requests";

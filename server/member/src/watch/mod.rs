@@ -23,21 +23,21 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_core::ids::Revision;
+use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::Fatal;
 use kvd_core::view::{Access, ReadError, View};
 use kvd_telemetry::metrics::WatchMeters;
 use tokio::sync::{Notify, watch};
 
 use self::catch_up::Manner;
-use self::hub::{Delivering, Hub, ScanResult};
+use self::hub::{Delivering, Delivery, Hub, ScanResult};
 use self::outbox::Waiting;
 use crate::apply::Published;
 use crate::apply::feed::{Changes, Feed};
 use crate::budget::{Budget, Budgets};
-use crate::fatal::FatalSignal;
 use crate::limits::{
     CATCH_UP_OFFER_BYTES, DELIVERIES_PER_TURN, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
 };
@@ -56,7 +56,6 @@ pub(crate) struct Watches {
     feed: Feed,
     published: Published,
     readers: ReaderPool,
-    fatal: FatalSignal,
     meters: WatchMeters,
     waiting: Arc<Waiting>,
     budget: Budget,
@@ -66,8 +65,8 @@ pub(crate) struct Watches {
     revision: watch::Sender<Revision>,
     /// Notified when a watcher is behind and its stream has room.
     behind: Notify,
-    /// Whether a watch ends when its user loses the right to its keys. Empty until the hub follows the store.
-    ends_watches: OnceLock<bool>,
+    /// Whether a watch ends when its user loses the right to its keys.
+    ends_watches: bool,
 }
 
 impl Watches {
@@ -75,9 +74,9 @@ impl Watches {
         feed: Feed,
         published: Published,
         readers: ReaderPool,
-        fatal: FatalSignal,
         meters: WatchMeters,
         budgets: &Budgets,
+        ends_watches: bool,
     ) -> Self {
         let budget = budgets.events.clone();
         let revision = published.view().revision();
@@ -88,24 +87,12 @@ impl Watches {
             feed,
             published,
             readers,
-            fatal,
             meters,
             waiting: Arc::default(),
             revision: watch::Sender::new(revision),
             behind: Notify::new(),
-            ends_watches: OnceLock::new(),
+            ends_watches,
         }
-    }
-
-    /// Starts to follow the store on this runtime. Further calls do nothing. With `ends_watches`, a watch ends when its
-    /// user loses the right to its keys.
-    pub(crate) fn start(self: &Arc<Self>, ends_watches: bool) {
-        if self.ends_watches.set(ends_watches).is_err() {
-            return;
-        }
-        let (follower, reader) = (Arc::clone(self), Arc::clone(self));
-        tokio::spawn(async move { follower.follow().await });
-        tokio::spawn(async move { reader.catch_up().await });
     }
 
     /// Numbers of streams and watches.
@@ -122,16 +109,19 @@ impl Watches {
         let _reached = revision.wait_for(|revision| *revision >= visible).await;
     }
 
-    async fn follow(&self) {
+    /// Delivers the applier's events to live watchers.
+    pub(crate) async fn follow(self: Arc<Self>) -> Result<(), Fatal> {
         loop {
             let slice = self.feed.next().await;
-            self.judged_view(&mut self.hub());
+            let visible = self.judged_view(&mut self.hub()).at().index;
             match slice.changes {
                 Some(changes) => {
-                    if let Err(error) = self.deliver(changes).await {
-                        self.fatal.raise(error.to_string());
-                        return;
-                    }
+                    let is_visible = changes.before.at().index < visible;
+                    assert!(
+                        is_visible || active(Mutant::EventBeforeApply),
+                        "an event would be sent before its write can be read on this member"
+                    );
+                    self.deliver(changes).await?;
                     self.hub().reached(slice.revision);
                     // If the feed is never empty, other tasks must get their turn too.
                     tokio::task::yield_now().await;
@@ -154,7 +144,7 @@ impl Watches {
         let wanted = {
             let hub = self.hub();
             let events = (0..ends.last().copied().unwrap_or(0)).filter(|at| {
-                delivering.previous[*at].is_none() && hub.wants_prev(delivering.event(*at))
+                delivering.lacks_previous(*at) && hub.wants_prev(delivering.event(*at))
             });
             events.collect()
         };
@@ -165,8 +155,10 @@ impl Watches {
             let delivered = loop {
                 let delivered = self.hub().deliver(&mut delivering, start..end);
                 match delivered {
-                    Ok(delivered) => break delivered,
-                    Err(unknown) => self.look_up(&mut delivering, &before, unknown).await?,
+                    Delivery::Sent(responses) => break responses,
+                    Delivery::LookUp(unknown) => {
+                        self.look_up(&mut delivering, &before, unknown).await?
+                    }
                 }
             };
             start = end;
@@ -192,7 +184,7 @@ impl Watches {
         let mut failed = None;
         wanted.retain(|at| match before.previous(delivering.event(*at), Access::Memory) {
             Ok(previous) => {
-                delivering.previous[*at] = Some(previous);
+                delivering.set_previous(*at, previous);
                 false
             }
             Err(ReadError::Miss) => true,
@@ -216,7 +208,7 @@ impl Watches {
         match read.await {
             Some(Ok(found)) => {
                 for (at, previous) in wanted.into_iter().zip(found) {
-                    delivering.previous[at] = Some(previous);
+                    delivering.set_previous(at, previous);
                 }
                 Ok(())
             }
@@ -227,7 +219,7 @@ impl Watches {
     }
 
     /// Reads history for watchers that are behind, one scan at a time.
-    async fn catch_up(&self) {
+    pub(crate) async fn catch_up(self: Arc<Self>) -> Result<(), Fatal> {
         loop {
             let wanted = self.hub().next_turn();
             if wanted.is_empty() {
@@ -238,28 +230,26 @@ impl Watches {
             let current = view.revision();
             let manner = self.manner(Access::Disk);
             let scan = self.readers.run(move || catch_up::scan(&view, wanted, manner));
-            let Some(found) = scan.await else { return };
-            let found = match found {
-                Ok(found) => found,
-                Err(error) => return self.fatal.raise(error.into_fatal().to_string()),
-            };
+            // Without readers, the process is ending.
+            let Some(found) = scan.await else { return std::future::pending().await };
+            let found = found.map_err(ReadError::into_fatal)?;
             let mut covered = Vec::with_capacity(found.len());
             for one in found {
                 if let Some(batch) = one.events.as_ref().filter(|it| !it.is_covered(&self.budget)) {
                     // The batches so far may hold the memory that this one needs.
-                    self.deliver_scanned(std::mem::take(&mut covered), current);
+                    self.deliver_scanned(std::mem::take(&mut covered), current)?;
                     batch.cover(&self.budget).await;
                 }
                 covered.push(one);
             }
-            self.deliver_scanned(covered, current);
+            self.deliver_scanned(covered, current)?;
             tokio::task::yield_now().await;
         }
     }
 
     /// Delivers what a scan found. Watchers that now lack only the events that happened during the scan get them from
     /// memory, under the hub's lock: otherwise they would never catch up with a store that is written to all the time.
-    fn deliver_scanned(&self, found: Vec<ScanResult>, current: Revision) {
+    fn deliver_scanned(&self, found: Vec<ScanResult>, current: Revision) -> Result<(), Fatal> {
         let mut hub = self.hub();
         let view = self.judged_view(&mut hub);
         for one in found {
@@ -267,7 +257,7 @@ impl Watches {
         }
         let near = hub.nearly_there();
         if near.is_empty() {
-            return;
+            return Ok(());
         }
         let waiting: Vec<_> = near.iter().map(|one| (one.watcher, one.next)).collect();
         match catch_up::scan(&view, near, self.manner(Access::Memory)) {
@@ -278,8 +268,9 @@ impl Watches {
             }
             // The events are no longer in memory, so the watchers get another turn that reads from disk.
             Err(ReadError::Miss) => hub.not_read(waiting.into_iter()),
-            Err(ReadError::Fatal(fatal)) => self.fatal.raise(fatal.to_string()),
+            Err(ReadError::Fatal(fatal)) => return Err(fatal),
         }
+        Ok(())
     }
 
     /// How to scan: each watcher is offered less if much data waits in all streams already.

@@ -44,7 +44,7 @@ impl Watches {
     /// delivers only changes up to it, no user gets a change from after the loss of the right.
     pub(super) fn judged_view(&self, hub: &mut Hub) -> View {
         let view = self.published.view();
-        if self.ends_watches.get() == Some(&true) {
+        if self.ends_watches {
             hub.judge(view.auth());
         }
         view

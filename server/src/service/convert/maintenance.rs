@@ -125,6 +125,7 @@ mod tests {
             purged: Index(0),
             checkpoint: Index(0),
             header: Header { cluster_id: ClusterId(1), member_id: MemberId(2), term: Term(3) },
+            topology: None,
             leader: None,
             committed: Index(9),
             applied: Index(8),

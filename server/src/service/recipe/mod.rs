@@ -39,33 +39,37 @@ const RETRY: Duration = Duration::from_millis(50);
 /// The most copies of its name that a waiting call has: in keys, prefixes, ranges and its watch.
 const NAME_COPIES: usize = 8;
 
-/// The services that locks and elections use. Clones claim them.
+/// The services that locks and elections use. Without a caller, they can only be given one.
 #[derive(Clone)]
-pub(crate) struct Recipes {
+pub(crate) struct Recipes<C = Caller> {
     node: Arc<Node>,
     kv: Arc<KvService>,
     lease: Arc<LeaseService>,
     shutdown: Shutdown,
-    caller: Caller,
+    caller: C,
 }
 
-impl Recipes {
+impl Recipes<()> {
     /// Uses this node. Lease ids are drawn from the seed.
     pub(crate) fn new(node: Arc<Node>, seed: u64, shutdown: Shutdown) -> Self {
         let kv = Arc::new(KvService::new(Arc::clone(&node)));
         let lease = Arc::new(LeaseService::new(Arc::clone(&node), seed, shutdown.clone()));
-        Self { node, kv, lease, shutdown, caller: Caller::default() }
+        Self { node, kv, lease, shutdown, caller: () }
     }
 
     /// The same services, called on behalf of a caller.
     ///
     /// The request id is removed, because it belongs to one request and a call makes several here. The deadline is
     /// removed, because the key must be deleted even after it.
-    pub(crate) fn on_behalf_of(&self, caller: Caller) -> Self {
-        let caller = Caller { request_id: None, deadline: None, ..caller };
-        Self { caller, ..self.clone() }
+    pub(crate) fn on_behalf_of(&self, mut caller: Caller) -> Recipes {
+        caller.request_id = None;
+        caller.deadline = None;
+        let Self { node, kv, lease, shutdown, caller: () } = self.clone();
+        Recipes { node, kv, lease, shutdown, caller }
     }
+}
 
+impl Recipes {
     fn request<T>(&self, message: T) -> Request<T> {
         caller::request(&self.caller, message)
     }
@@ -145,7 +149,8 @@ impl Recipes {
         from: i64,
         only_deletes: bool,
     ) -> Result<(), Status> {
-        let (stream, mut messages) = self.node.watch(&self.caller).map_err(status::status)?;
+        let (stream, mut messages) =
+            self.node.door().watch(&self.caller).map_err(status::status)?;
         let interest = Interest { range, no_put: only_deletes, no_delete: false, prev_kv: false };
         let start = Some(Revision(from));
         let create =
@@ -164,7 +169,7 @@ impl Recipes {
         };
         let changed = tokio::select! {
             changed = changed => changed,
-            () = self.node.moved() => Err(Unavailable::Moved),
+            () = self.node.door().moved() => Err(Unavailable::Moved),
             () = self.shutdown.begun() => Err(Unavailable::Stopped),
         };
         changed.map_err(|unavailable| status::status(RequestError::Unavailable(unavailable)))

@@ -41,12 +41,12 @@ impl Recipes {
         if lease != 0 {
             return Ok(Session { lease, kept_alive: None });
         }
-        if self.node.auth().enabled {
+        if self.node.door().auth().enabled {
             // A caller who may not join the queue must leave no lease behind. After the read, this member knows all
             // rights that were granted before the call.
             self.range(first_created(&prefix(name))).await?;
             let own = Need::Write(KeyRange::Key(key(name, lease)));
-            self.node.permit(&self.caller, own).map_err(status::status)?;
+            self.node.door().permit(&self.caller, own).map_err(status::status)?;
         }
         let grant = pb::LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 };
         let lease = self.lease.lease_grant(self.request(grant)).await?.into_inner().id;
@@ -55,7 +55,7 @@ impl Recipes {
             loop {
                 tokio::time::sleep(KEEP_ALIVE).await;
                 // If a renewal fails, there is time for another one before the lease expires.
-                if let Err(error) = node.lease_renew(&caller, LeaseId(lease)).await {
+                if let Err(error) = node.leases().renew(&caller, LeaseId(lease)).await {
                     tracing::debug!(lease, ?error, "could not renew the lease of a waiting call");
                 }
             }

@@ -194,6 +194,7 @@ impl Scene {
         self.machines[member]
             .node()
             .expect("the member runs")
+            .maintenance()
             .forge_next_put(Bytes::from_static(value.as_bytes()));
     }
 

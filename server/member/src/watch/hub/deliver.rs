@@ -21,19 +21,49 @@ const TOO_LARGE: &str = "kvd: the events of one revision are larger than --max-r
 /// The events of a slice while they are delivered.
 pub(crate) struct Delivering {
     events: Vec<Event>,
-    /// The key as it was before each event, once it was looked up.
-    pub(crate) previous: Vec<Option<Option<KeyValue>>>,
+    previous: Vec<Previous>,
     plain: Vec<Option<Bytes>>,
     with_prev: Vec<Option<Bytes>>,
 }
 
+/// The key as it was before an event.
+enum Previous {
+    /// It must be looked up before a watcher can be told.
+    Unknown,
+    /// There was none, or it was compacted.
+    Absent,
+    Found(KeyValue),
+}
+
+/// The result of an attempt to deliver a revision.
+pub(crate) enum Delivery {
+    /// This many responses were offered.
+    Sent(usize),
+    /// Nothing was sent, because the previous values of these events must be looked up first.
+    LookUp(Vec<usize>),
+}
+
 impl Delivering {
     pub(crate) fn new(events: Vec<Event>) -> Self {
-        let count = events.len();
-        let (plain, with_prev) = (vec![None; count], vec![None; count]);
-        // Events that replaced nothing need no look-up.
-        let previous = events.iter().map(|event| event.prev.is_none().then_some(None)).collect();
-        Self { events, previous, plain, with_prev }
+        let previous = events.iter().map(|event| match event.prev {
+            Some(_) => Previous::Unknown,
+            None => Previous::Absent,
+        });
+        let unencoded = vec![None; events.len()];
+        Self {
+            previous: previous.collect(),
+            plain: unencoded.clone(),
+            with_prev: unencoded,
+            events,
+        }
+    }
+
+    pub(crate) fn lacks_previous(&self, at: usize) -> bool {
+        matches!(self.previous[at], Previous::Unknown)
+    }
+
+    pub(crate) fn set_previous(&mut self, at: usize, previous: Option<KeyValue>) {
+        self.previous[at] = previous.map_or(Previous::Absent, Previous::Found);
     }
 
     pub(crate) fn event(&self, at: usize) -> &Event {
@@ -43,7 +73,11 @@ impl Delivering {
     fn encoded(&mut self, at: usize, prev_kv: bool) -> Bytes {
         let event = &self.events[at];
         if prev_kv {
-            let prev = self.previous[at].as_ref().and_then(Option::as_ref);
+            let prev = match &self.previous[at] {
+                Previous::Found(previous) => Some(previous),
+                Previous::Absent => None,
+                Previous::Unknown => unreachable!("no revision is delivered before its look-ups"),
+            };
             return self.with_prev[at].get_or_insert_with(|| encode_event(event, prev)).clone();
         }
         self.plain[at].get_or_insert_with(|| encode_event(event, None)).clone()
@@ -60,13 +94,8 @@ impl Hub {
         wanted
     }
 
-    /// Delivers the events of one revision, a part of `delivering`. Returns the number of responses, or the events
-    /// whose previous values must be looked up first; in that case nothing was delivered.
-    pub(crate) fn deliver(
-        &mut self,
-        delivering: &mut Delivering,
-        part: Range<usize>,
-    ) -> Result<usize, Vec<usize>> {
+    /// Delivers the events of one revision, a part of `delivering`.
+    pub(crate) fn deliver(&mut self, delivering: &mut Delivering, part: Range<usize>) -> Delivery {
         let revision = delivering.events[part.start].change.main;
         let mut matched: Vec<(ClassKey, usize)> = Vec::new();
         let mut unknown = Vec::new();
@@ -77,14 +106,14 @@ impl Hub {
                     return;
                 }
                 matched.push((key, at));
-                if class.interest.prev_kv && delivering.previous[at].is_none() {
+                if class.interest.prev_kv && delivering.lacks_previous(at) {
                     unknown.push(at);
                 }
             });
         }
         if !unknown.is_empty() {
             unknown.dedup();
-            return Err(unknown);
+            return Delivery::LookUp(unknown);
         }
         let mut touched = Vec::new();
         for (key, at) in matched {
@@ -99,7 +128,7 @@ impl Hub {
             delivered += self.deliver_to_class(key, revision, delivering);
         }
         self.revision = self.revision.max(revision);
-        Ok(delivered)
+        Delivery::Sent(delivered)
     }
 
     fn deliver_to_class(
@@ -206,6 +235,7 @@ impl Hub {
         // The watcher may have been cancelled meanwhile.
         let Some(watcher) = self.watchers.get_mut(&key) else { return };
         let Some(stream) = self.streams.get(&watcher.stream) else { return };
+        assert_eq!(watcher.state, WatcherState::Lagging, "a live watcher would get events twice");
         let id = watcher.id;
         let read = match found.read {
             Ok(read) => read,

@@ -62,11 +62,12 @@ impl Scene {
             feed,
             published,
             readers,
-            FatalSignal::new(),
             meters.watches,
             &Budgets::for_tests(),
+            true,
         ));
-        watches.start(true);
+        tokio::spawn(Arc::clone(&watches).follow());
+        tokio::spawn(Arc::clone(&watches).catch_up());
         Self { applier, watches, index: 0, revision: 1, model: Model::default() }
     }
 

@@ -1,0 +1,145 @@
+//! Has checkpoints made regularly, and follows them up: the applier frees its copies, and the log below is purged.
+
+use kvd_core::checkpoint::Meta;
+use kvd_core::ids::Index;
+use kvd_core::mutants::{Mutant, active};
+use kvd_storage::log::RaftLog;
+use kvd_storage::space::Level;
+use tokio::sync::{mpsc, watch};
+
+use crate::apply::{Applier, ApplyError, Published};
+use crate::handles::Handles;
+use crate::limits::{
+    CHECKPOINT_INTERVAL, LOG_RETAINED_BYTES, LOG_RETAINED_BYTES_MIN, LOG_RETAINED_FOR_BACKUP_BYTES,
+    LOG_RETAINED_FOR_SNAPSHOT_BYTES, LOG_RETAINED_PERCENT,
+};
+use crate::raft::{Checkpoints, ConsensusError, Raft, SnapshotSender};
+
+/// How long the log is kept for slow peers.
+#[derive(Clone, Copy, Debug)]
+struct Retention {
+    /// Entries below the applied one that always stay; etcd's `--snapshot-catchup-entries`.
+    entries: u64,
+    /// Bytes that always stay, however many entries that is; zero if a short log was configured.
+    bytes: u64,
+}
+
+impl Retention {
+    /// Retention for this many entries. Fewer than etcd's default mean that the operator wants a short log.
+    fn of_entries(entries: u64) -> Self {
+        let default_entries = 5000;
+        let bytes = if entries < default_entries { 0 } else { LOG_RETAINED_BYTES };
+        Self { entries, bytes }
+    }
+}
+
+/// Has a changed state checkpointed regularly, however little changed.
+pub(super) async fn make_regularly(applier: Applier) -> Result<(), ApplyError> {
+    let mut done = Index(0);
+    loop {
+        tokio::time::sleep(CHECKPOINT_INTERVAL).await;
+        if applier.published().applied() > done
+            && let Some(meta) = applier.checkpoint().await?
+        {
+            done = meta.applied.index;
+        }
+    }
+}
+
+/// Tells the applier which checkpoints became durable, so that it frees what it kept for them; then it tells `noted`.
+/// The applier may block openraft until it knows of a checkpoint, so this task never waits for openraft.
+pub(super) async fn note_durable(
+    applier: Applier,
+    checkpoints: Checkpoints,
+    mut durable: mpsc::Receiver<(u64, Meta)>,
+    noted: watch::Sender<()>,
+) -> Result<(), ApplyError> {
+    while let Some((generation, meta)) = durable.recv().await {
+        applier.durable(generation, meta.clone()).await?;
+        if checkpoints.became_durable(generation, &meta) {
+            noted.send_replace(());
+        }
+    }
+    Ok(())
+}
+
+/// Purges the log.
+pub(super) struct Purge {
+    raft: Raft,
+    published: Published,
+    log: RaftLog,
+    checkpoints: Checkpoints,
+    snapshots: SnapshotSender,
+    space: watch::Receiver<Level>,
+    journaled: watch::Receiver<Index>,
+    retention: Retention,
+}
+
+impl Purge {
+    pub(super) fn new(handles: &Handles<'_>) -> Self {
+        Self {
+            raft: handles.cluster.raft.clone(),
+            published: handles.cluster.published.clone(),
+            log: handles.log.clone(),
+            checkpoints: handles.checkpoints.clone(),
+            snapshots: handles.snapshots.clone(),
+            space: handles.world.space.clone(),
+            journaled: handles.journaled.subscribe(),
+            retention: Retention::of_entries(handles.config.snapshot_catchup_entries),
+        }
+    }
+
+    /// Reports durable checkpoints to openraft, and purges the log below them. openraft wants a snapshot before it
+    /// purges; the checkpoint serves as one, so that the state is not copied for it.
+    pub(super) async fn run(self, mut noted: watch::Receiver<()>) -> Result<(), ConsensusError> {
+        while noted.changed().await.is_ok() {
+            self.checkpoints.report();
+            self.raft.report_checkpoint().await?;
+            if let Some(upto) = self.upto() {
+                self.raft.purge(upto).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The entry up to which the log may be purged now. Everything after the checkpoint before the last stays, because a
+    /// start needs it if the last checkpoint is broken. Entries and bytes for peers that were away or are being sent a
+    /// snapshot stay too, and so do the entries that the backup lacks.
+    fn upto(&self) -> Option<Index> {
+        let Self { log, retention, .. } = self;
+        if active(Mutant::PurgeEarly) {
+            log.purge(self.published.view().at());
+        }
+        let previous = self.checkpoints.purgeable()?.index;
+        let by_entries = self.published.applied().0.saturating_sub(retention.entries);
+        let by_bytes = match retention.bytes {
+            0 => previous,
+            bytes => {
+                let share = self.published.view().live_bytes() / 100 * LOG_RETAINED_PERCENT;
+                log.beyond_newest(bytes.min(share.max(LOG_RETAINED_BYTES_MIN)))
+            }
+        };
+        let mut upto = previous.min(Index(by_entries)).min(by_bytes);
+        // A peer that is being sent a snapshot needs the entries after it next. Without them, a slow transfer would be
+        // followed by another one.
+        if let Some(sent) = self.snapshots.oldest_on_its_way() {
+            upto = upto.min(sent.max(log.beyond_newest(LOG_RETAINED_FOR_SNAPSHOT_BYTES)));
+        }
+        if *self.space.borrow() == Level::Plenty {
+            let limit = log.beyond_newest(LOG_RETAINED_FOR_BACKUP_BYTES);
+            upto = upto.min(limit.max(*self.journaled.borrow()));
+        }
+        (upto > Index(0)).then_some(upto)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fewer_entries_than_the_default_shorten_the_log() {
+        assert_eq!(Retention::of_entries(5000).bytes, LOG_RETAINED_BYTES);
+        assert_eq!(Retention::of_entries(4999).bytes, 0);
+    }
+}

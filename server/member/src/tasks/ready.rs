@@ -1,0 +1,116 @@
+//! The first steps of a running member: it catches up, publishes itself, and reports that it is ready.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_core::command::{ClusterVersion, Command, Publish};
+use kvd_storage::datadir::{Marker, MarkerFiles};
+
+use super::supervisor::Done;
+use crate::availability::Availability;
+use crate::cluster::Cluster;
+use crate::handles::Handles;
+use crate::request::{Reader, Requests, Writer};
+use crate::threads::ReaderPool;
+
+/// Pause between two attempts to publish something to the cluster.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// Makes the member ready.
+pub(super) struct Readiness {
+    cluster: Cluster,
+    availability: Arc<Availability>,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+    readers: ReaderPool,
+    markers: MarkerFiles,
+    own: Publish,
+}
+
+impl Readiness {
+    pub(super) fn new(handles: &Handles<'_>, requests: &Requests) -> Self {
+        Self {
+            cluster: handles.cluster.clone(),
+            availability: Arc::clone(&handles.availability),
+            reader: Arc::clone(&requests.reader),
+            writer: Arc::clone(&requests.writer),
+            readers: handles.readers.clone(),
+            markers: handles.world.markers.clone(),
+            own: Publish {
+                member: handles.cluster.own_id(),
+                name: handles.config.name.clone(),
+                client_urls: handles.config.client_urls.clone(),
+                incarnation: handles.own.incarnation,
+            },
+        }
+    }
+
+    /// Reports the member as ready once it has recovered and the cluster knows it. Start scripts wait for this log line.
+    pub(super) async fn run(self) -> Done {
+        self.recovered().await;
+        self.publish().await;
+        while self.cluster.leader().is_none() {
+            tokio::time::sleep(RETRY).await;
+        }
+        if self.cluster.peers.is_removed() || self.availability.fence().is_raised() {
+            return Done;
+        }
+        let note = move || self.markers.write(&Marker::Founding(false));
+        if let Some(Err(error)) = self.readers.run(note).await {
+            tracing::debug!(%error, "could not note on disk that the cluster was formed");
+        }
+        self.availability.set_ready(true);
+        tracing::info!("ready to serve client requests");
+        Done
+    }
+
+    /// Returns when this member has every write acknowledged before it started, or after one election timeout without a
+    /// leader to ask. In that case it has replayed every entry that it knew to be committed.
+    async fn recovered(&self) {
+        loop {
+            match tokio::time::timeout(self.cluster.raft.round_timeout(), self.reader.barrier())
+                .await
+            {
+                Ok(Ok(_view)) => return,
+                Ok(Err(_)) | Err(_) if self.cluster.leader().is_none() => return,
+                // There is a leader, but it is slow or far ahead.
+                Ok(Err(_)) => tokio::time::sleep(RETRY).await,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Publishes this member's name and client addresses until the state has them. The member list shows neither before.
+    async fn publish(&self) {
+        let own = &self.own;
+        let is_known = || {
+            self.cluster.view().members().present.get(&own.member).is_some_and(|member| {
+                member.name == own.name
+                    && member.client_urls == own.client_urls
+                    && member.incarnation == Some(own.incarnation)
+            })
+        };
+        while !is_known() {
+            if let Err(error) = self.writer.write_own(Command::Publish(own.clone())).await {
+                tracing::debug!(%error, "not published yet");
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+/// As leader, sets the cluster version if it is not set yet. All members run this version.
+pub(super) async fn set_cluster_version(cluster: Cluster, writer: Arc<Writer>) -> Done {
+    let mut changes = cluster.raft.leadership_changes();
+    while cluster.view().cluster_version().is_none() {
+        if cluster.leads() {
+            let version = ClusterVersion { major: 3, minor: 6 };
+            if let Err(error) = writer.write_own(Command::ClusterVersion(version)).await {
+                tracing::debug!(%error, "cluster version is not set yet");
+            }
+        }
+        // A change of leadership may make this member the leader; the timeout covers failed attempts of another leader.
+        let _sooner = tokio::time::timeout(RETRY, changes.changed()).await;
+    }
+    Done
+}
