@@ -2,7 +2,7 @@
 //! what is implemented. It accesses clusters through the client library, and the files of stopped members through the
 //! server's code.
 //!
-//! Each module uses only those in its own row and below:
+//! Modules use those in their own row and below:
 //!
 //! ```text
 //! program                                    the parser, --help, and the way to a command

@@ -10,7 +10,7 @@ use crate::global::Global;
 use crate::output::Outcome;
 use crate::output::progress::Progress;
 
-/// Compact the history: discard all before a revision
+/// Compact the history, which discards all revisions before a given one
 #[derive(Args)]
 #[command(after_help = "\
 Example:

@@ -33,7 +33,7 @@ Examples:
   kvctl doctor
   kvctl doctor -o json")]
 pub(crate) struct Doctor {
-    /// Description of the cluster, in YAML, as for `generate`
+    /// Optional description of the cluster, in YAML, as for `generate`
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
 }

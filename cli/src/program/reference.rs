@@ -1,6 +1,6 @@
 //! Generates `server/docs/kvctl.md` from the help texts, and checks that the page is up to date.
 
-use clap::{Arg, Command};
+use clap::{Arg, ArgAction, Command};
 
 use super::{FAMILIES, shown, syntax};
 use crate::compat::name::Name;
@@ -13,6 +13,7 @@ Under the name `etcdctl` or `etcdutl`, it has only that tool's commands, with th
 A flag without a value is a boolean; it also accepts `=true` and `=false`.
 
 This page is generated from the source code; `kvctl help COMMAND` shows the same text.
+The page [Deploy](deploy.md) explains the description of a cluster that `generate`, `tls` and `doctor` read.
 ";
 
 const GLOBAL_FLAGS: &str = "
@@ -35,23 +36,26 @@ fn page() -> String {
     page.push_str(&table(&syntax));
     for family in FAMILIES {
         page.push_str(&format!("\n## Commands for {}\n", family.subject));
-        page.extend(shown(family, &syntax).map(section));
+        for command in shown(family, &syntax) {
+            page.push_str(&format!("\n### {}\n", command.get_name()));
+            page.push_str(&description("kvctl", command));
+        }
     }
     page
 }
 
-/// A command with its subcommands and examples.
-fn section(command: &Command) -> String {
-    let name = command.get_name();
-    format!("\n### {name}\n{}", description("kvctl", command))
-}
-
+/// A command with its arguments, flags, examples and subcommands.
 fn description(parents: &str, command: &Command) -> String {
     let path = format!("{parents} {}", command.get_name());
     let about = command.get_long_about().or(command.get_about()).unwrap_or_default().to_string();
     let (summary, details) = about.split_once("\n\n").unwrap_or((&about, ""));
-    let mut text = format!("\n`{}`: {}.\n", usage(&path, command), summary.trim_end_matches('.'));
-    text.extend(details.split_terminator("\n\n").map(|paragraph| format!("{paragraph}\n")));
+    let mut text = format!("\n`{}`: {}.", usage(&path, command), summary.trim_end_matches('.'));
+    text.extend(details.split_terminator("\n\n").map(|paragraph| format!(" {paragraph}")));
+    for argument in command.get_positionals() {
+        let sentence = |meaning| format!(" `{}`: {meaning}.", value_name(argument));
+        text.extend(meaning(argument).map(sentence));
+    }
+    text.push('\n');
     text.push_str(&table(command));
     if let Some(examples) = command.get_after_help() {
         text.push_str(&format!("\n```text\n{}\n```\n", without_heading(&examples.to_string())));
@@ -63,9 +67,13 @@ fn description(parents: &str, command: &Command) -> String {
 fn usage(path: &str, command: &Command) -> String {
     let mut words = vec![path.to_owned()];
     for argument in command.get_positionals().filter(|argument| !argument.is_hide_set()) {
+        let name = value_name(argument);
+        // Commands that take a list count its items themselves, so clap does not know whether it may be empty.
+        let is_single = matches!(argument.get_action(), ArgAction::Set);
         words.push(match argument.is_last_set() {
-            true => format!("[-- {}]", value_name(argument)),
-            false => value_name(argument),
+            true => format!("[-- {name}]"),
+            false if is_single && !argument.is_required_set() => format!("[{name}]"),
+            false => name,
         });
     }
     if command.has_subcommands() {
@@ -74,36 +82,42 @@ fn usage(path: &str, command: &Command) -> String {
     words.join(" ")
 }
 
-/// The arguments and flags that have a help text.
 fn table(command: &Command) -> String {
-    let arguments = command.get_arguments().filter(|argument| !argument.is_hide_set());
-    let rows: String = arguments.filter_map(row).collect();
-    if rows.is_empty() { rows } else { format!("\n| argument | meaning |\n|---|---|\n{rows}") }
+    let flags = command.get_arguments().filter(|argument| !argument.is_positional());
+    let rows: String = flags.filter_map(row).collect();
+    if rows.is_empty() { rows } else { format!("\n| flag | meaning |\n|---|---|\n{rows}") }
 }
 
-fn row(argument: &Arg) -> Option<String> {
-    let mut meaning = argument.get_long_help().or(argument.get_help())?.to_string();
-    if let [default] = argument.get_default_values()
-        && !argument.is_hide_default_value_set()
-    {
-        meaning.push_str(&format!(" [default: {}]", default.display()));
-    }
-    if argument.is_required_set() && !argument.is_positional() {
-        meaning.push_str(" [required]");
-    }
-    let short = argument.get_short().map(|letter| format!("-{letter}"));
-    let long = argument.get_long().map(|name| format!("--{name}"));
-    let flags: Vec<String> = short.into_iter().chain(long).collect();
-    let is_switch = argument.is_require_equals_set();
-    let value = if is_switch { String::new() } else { value_name(argument) };
-    let spelling = format!("{} {value}", flags.join(", "));
-    let cell = |text: &str| text.trim().replace('|', "\\|").replace("\n\n", " ");
-    Some(format!("| `{}` | {} |\n", cell(&spelling), cell(&meaning)))
+fn row(flag: &Arg) -> Option<String> {
+    let short = flag.get_short().map(|letter| format!("-{letter}"));
+    let long = flag.get_long().map(|name| format!("--{name}"));
+    let names: Vec<String> = short.into_iter().chain(long).collect();
+    let is_switch = flag.is_require_equals_set();
+    let value = if is_switch { String::new() } else { format!(" {}", value_name(flag)) };
+    let required = if flag.is_required_set() { " [required]" } else { "" };
+    let cells = [format!("`{}{value}`", names.join(", ")), meaning(flag)? + required];
+    Some(format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|")).join(" | ")))
+}
+
+/// The short help text with the default; `None` for a hidden argument.
+fn meaning(argument: &Arg) -> Option<String> {
+    let help = argument.get_help().filter(|_| !argument.is_hide_set())?;
+    Some(match argument.get_default_values() {
+        [default] if !argument.is_hide_default_value_set() => {
+            format!("{help} [default: {}]", default.display())
+        }
+        _ => help.to_string(),
+    })
 }
 
 fn value_name(argument: &Arg) -> String {
-    let names = argument.get_value_names().unwrap_or_default();
-    names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+    argument
+        .get_value_names()
+        .unwrap_or_default()
+        .iter()
+        .map(|name| name.as_str())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Examples without their heading and indentation. A text with more than examples stays as it is.
