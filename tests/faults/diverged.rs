@@ -143,7 +143,7 @@ fn who_is_told_to_stop_does_not_start_itself_again() -> anyhow::Result<()> {
     };
     write_until(&caller, |written| written > WRITES_COMPARED || says(&cluster, FOUND))?;
     cluster.members()[victim].wait_log(FOUND)?;
-    cluster.members()[victim].wait_log("stopping: leadership is handed over")?;
+    cluster.members()[victim].wait_log("stopping: handing over leadership")?;
     let ended = cluster.member(victim).terminate()?;
     ensure!(ended.success(), "{ended}");
     ensure!(!says(&cluster, "set aside"), "it started again: {}", cluster.members()[victim].tail());

@@ -52,7 +52,7 @@ fn votes(cluster: &Cluster, member: u64) -> anyhow::Result<()> {
     let text = format!("\"member\":\"{member:x}\"");
     wait::until("it votes", || {
         let logged = cluster.members().iter().flat_map(|member| member.log());
-        let mut logged = logged.filter(|line| line.contains("has caught up and votes"));
+        let mut logged = logged.filter(|line| line.contains("has caught up and is now a voter"));
         Ok(logged.any(|line| line.contains(&text)))
     })
 }
@@ -375,7 +375,7 @@ fn a_member_that_is_removed_before_its_first_entry_ends() -> anyhow::Result<()> 
     let unreachable = [format!("--listen-peer-urls={}", elsewhere.peer_url())];
     let at = cluster.join(&place, &[0], &unreachable)?;
     wait::until("it misses its leader", || {
-        Ok(cluster.members()[at].log().iter().any(|line| line.contains("reaches no majority")))
+        Ok(cluster.members()[at].log().iter().any(|line| line.contains("reaches no quorum")))
     })?;
     remove(&caller, added.id)?;
     ensure!(cluster.member(at).wait_end()?.success(), "{}", cluster.members()[at].tail());

@@ -64,7 +64,7 @@ fn a_founder_with_another_token_ends_and_leaves_no_trace() -> anyhow::Result<()>
     fs::rename(&data_dir, data_dir.with_extension("kept"))?;
     cluster.member(2).arguments_mut().push("--initial-cluster-token=mistyped".to_owned());
     cluster.member(2).spawn()?;
-    cluster.members()[2].wait_log("waits for a majority of its founding members")?;
+    cluster.members()[2].wait_log("waits for a quorum of its founding members")?;
     for at in [0, 1] {
         cluster.member(at).spawn()?;
     }

@@ -35,7 +35,7 @@ fn a_full_store_is_written_to_again_once_there_is_room() -> anyhow::Result<()> {
     let cluster = Cluster::start(&Program::kvd()?, 1, &[QUOTA.to_owned()])?;
     let caller = Caller::new(&cluster.endpoints())?;
     fill_and_empty(&cluster, &caller)?;
-    cluster.members()[0].wait_log("the alarm NOSPACE is taken back")?;
+    cluster.members()[0].wait_log("alarm NOSPACE cleared")?;
     caller.put("after", "all")?;
     ensure!(caller.status(&cluster.endpoints()[0])?.errors.is_empty(), "an alarm is left");
     Ok(())

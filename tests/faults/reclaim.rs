@@ -148,7 +148,7 @@ fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
     leave_gaps(&caller, 0, 15_000, LARGE)?;
     for (member, before) in cluster.members().iter().zip(&before) {
         wait_for_another(member.data_dir(), before, || false)?;
-        member.wait_log_for("room was given back to the device", PATIENCE)?;
+        member.wait_log_for("freed disk space", PATIENCE)?;
     }
     load.wait_acknowledged(200)?;
     let ledger = load.stop()?;

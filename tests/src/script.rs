@@ -106,7 +106,7 @@ use self::watch::Stream;
 /// Warnings that kvd's log may have during a script.
 const HARMLESS: [&str; 1] = [
     // Scripts add members that are never started.
-    "this member does not answer",
+    "this member does not respond",
 ];
 
 /// Runs one script against its own server.

@@ -8,7 +8,7 @@ groups:
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} does not respond"
           description: The cluster can tolerate one failure less. Start the member again, or replace it with `kvctl member replace`.
       - alert: KvdNoQuorum
         expr: >-

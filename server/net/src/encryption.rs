@@ -179,6 +179,6 @@ fn make(own: &SelfSigned) -> anyhow::Result<()> {
     let issued = self_signed(&order)?;
     DirBuilder::new().recursive(true).mode(0o700).create(&own.folder)?;
     issued.write(&certificate, &key)?;
-    tracing::info!(file = %certificate.display(), days = own.days, "made a certificate for this member");
+    tracing::info!(file = %certificate.display(), days = own.days, "generated a self-signed certificate for this member");
     Ok(())
 }

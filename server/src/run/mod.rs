@@ -104,7 +104,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         }
         // Ends open streams and the member's background tasks.
         shutdown.begin();
-        tracing::info!("stopping: leadership is handed over, requests under way end");
+        tracing::info!("stopping: handing over leadership and finishing requests in flight");
         let stopped = async {
             node.drain().await;
             stop_listening.begin();
@@ -131,7 +131,7 @@ async fn in_time(stopped: impl Future<Output = ()>, fatal: &FatalSignal) -> anyh
         () = stopped => {}
         never = systemd::keep_alive() => match never {},
         () = tokio::time::sleep(STOP_LIMIT) => {
-            tracing::warn!("stopping took too long and was cut short; all acknowledged writes are durable");
+            tracing::warn!("the shutdown timed out; all acknowledged writes are durable");
         }
         reason = fatal.raised() => bail!("{reason}"),
     }

@@ -123,7 +123,7 @@ fn make_private(folder: &Path) -> std::io::Result<()> {
     let mode = std::fs::metadata(folder)?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
         let mode = format!("{mode:o}");
-        tracing::warn!(folder = %folder.display(), mode, "other users may read the data directory; chmod 700 prevents that");
+        tracing::warn!(directory = %folder.display(), mode, "other users may read the data directory; chmod 700 prevents that");
     }
     Ok(())
 }
@@ -224,18 +224,19 @@ impl Folders {
     /// Logs how much space is free, and the consequences.
     fn tell(&self, space: &SpaceWatch) {
         let log = self.log.as_ref().filter(|_| space.is_of_log());
-        let (folder, free_bytes) = (log.unwrap_or(&self.data).display(), space.free_bytes());
+        let directory = log.unwrap_or(&self.data).display();
+        let free_bytes = space.free_bytes();
         let Thresholds { low_bytes, critical_bytes } = space.thresholds();
         match space.level() {
             Level::Plenty => {
-                tracing::info!(%folder, free_bytes, "the disk has enough free space again")
+                tracing::info!(%directory, free_bytes, "the disk has enough free space again")
             }
             Level::Low => tracing::warn!(
-                %folder, free_bytes, low_bytes,
+                %directory, free_bytes, low_bytes,
                 "the disk is nearly full: writes that add data are refused while this member leads"
             ),
             Level::Critical => tracing::error!(
-                %folder, free_bytes, critical_bytes,
+                %directory, free_bytes, critical_bytes,
                 "the disk is full: this member accepts no entries until there is free space"
             ),
         }

@@ -105,7 +105,7 @@ async fn hold(flags: &Flags, options: Options, shutdown: &Shutdown) -> anyhow::R
         tracing::info!(address = %flags.address, "this host holds the address");
         let held = keep(&address, &leadership, times.retry_period, shutdown).await;
         address.remove().await;
-        tracing::info!(address = %flags.address, "this host gave the address up");
+        tracing::info!(address = %flags.address, "this host released the address");
         if let Err(error) = leadership.release().await {
             tracing::debug!(%error, "other hosts wait until the record is old");
         }

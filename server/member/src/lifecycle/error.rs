@@ -174,7 +174,7 @@ pub enum Misfit {
     },
     /// The cluster to join does not respond.
     #[error(
-        "no member named in --initial-cluster answers with the members of the cluster: start this one when a majority \
+        "no member named in --initial-cluster answers with the members of the cluster: start this one when a quorum \
          serves"
     )]
     NoResponse,

@@ -38,7 +38,7 @@ impl Fetcher<'_> {
     ) -> Option<State> {
         if search.rounds == ROUNDS_BEFORE_ADVICE {
             tracing::error!(
-                "no member has a state to give: if all have lost theirs, move the data directories away and restore a \
+                "no member has a state to send: if all have lost theirs, move the data directories away and restore a \
                  backup, with `kvctl snapshot restore`"
             );
         }
@@ -50,7 +50,7 @@ impl Fetcher<'_> {
             if let Some((index, by)) = contradicted(*id, &told) {
                 tracing::error!(
                     member = %id, %index, %by,
-                    "this peer's state differs from another's and is not taken"
+                    "this peer's state differs from another's and is rejected"
                 );
                 continue;
             }

@@ -37,7 +37,7 @@ pub(super) async fn call(
     if reached.is_none() && members.len() > 1 {
         tracing::warn!(
             member = %own.member_id, urls,
-            "this member does not answer where the others reach it: if it moved, run `kvctl member update`; if this \
+            "this member does not respond at its peer URL: if it moved, run `kvctl member update`; if this \
              data directory is another member's, start it with that member's flags"
         );
     }

@@ -349,7 +349,7 @@ impl PeerSide {
         let Some((index, by)) = disputed(leader, &told, &members.voters) else {
             return Ok(());
         };
-        tracing::error!(%leader, %index, %by, "the leader's state is disputed and not taken");
+        tracing::error!(%leader, %index, %by, "the leader's state is disputed and is rejected");
         Err(Status::failed_precondition(format!(
             "the state of {leader} at {index} differs from that of {by}"
         )))

@@ -118,7 +118,10 @@ impl Sending {
         let limit = limit(left_bytes);
         tokio::time::timeout(limit, self.parts(reading)).await.unwrap_or_else(|_elapsed| {
             let seconds = limit.as_secs();
-            tracing::warn!(seconds, "a client took its snapshot too slowly and is cut off");
+            tracing::warn!(
+                seconds,
+                "a client read its snapshot too slowly; the transfer is aborted"
+            );
             Err(Unavailable::BackupTooSlow)
         })
     }

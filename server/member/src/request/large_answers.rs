@@ -70,7 +70,7 @@ async fn send(
         Ok(Ok(())) => return,
         Ok(Err(failed)) => failed,
         Err(_elapsed) => {
-            tracing::warn!(seconds = limit.as_secs(), "a client took a large answer too slowly");
+            tracing::warn!(seconds = limit.as_secs(), "a client read a large response too slowly");
             Unavailable::Timeout
         }
     };

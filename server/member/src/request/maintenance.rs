@@ -139,8 +139,8 @@ impl Maintenance {
         let last = self.checkpoints.durable_at(&self.applier, self.applier.published().applied());
         match tokio::time::timeout(LAST_CHECKPOINT_LIMIT, last).await {
             Ok(Ok(meta)) => tracing::info!(index = %meta.applied.index, "checkpoint made"),
-            Ok(Err(reason)) => tracing::info!(%reason, "no last checkpoint"),
-            Err(_elapsed) => tracing::info!("no last checkpoint in time"),
+            Ok(Err(reason)) => tracing::info!(%reason, "the final checkpoint failed"),
+            Err(_elapsed) => tracing::info!("the final checkpoint timed out"),
         }
     }
 

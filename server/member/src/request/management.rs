@@ -37,13 +37,13 @@ async fn ensure_auth_is_known(cluster: &Cluster) -> Result<(), RequestError> {
         match version {
             Some(version) if version >= AUTH_SINCE => {}
             Some(_) => {
-                tracing::warn!(%member, name, "this member is too old to know users and roles");
+                tracing::warn!(%member, name, "this member's release does not support users and roles");
                 return Err(Unavailable::NotCapable.into());
             }
             // It will get the users with its first state.
             None if !has_started(&view, member) => {}
             None => {
-                tracing::warn!(%member, name, "this member does not say whether it knows users and roles");
+                tracing::warn!(%member, name, "this member does not respond, so it may not support users and roles");
                 return Err(Unavailable::MemberSilent.into());
             }
         }

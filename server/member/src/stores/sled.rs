@@ -199,7 +199,7 @@ impl Stores for SledStores {
         let mut data_dir = self.shared.data_dir();
         let Some(before) = data_dir.state() else { return Ok(None) };
         let Some(path) = data_dir.take_back().map_err(failed)? else { return Ok(None) };
-        tracing::warn!(?path, "no member has a state to give: trying the one that was set aside");
+        tracing::warn!(?path, "no member has a state to send: trying the one that was set aside");
         let (home, state) = match open_state(&path, &self.shared.disk, &self.shared.syncs) {
             Err(OpenError::Broken { reason }) => {
                 tracing::warn!(%reason, "the state that was set aside is broken");

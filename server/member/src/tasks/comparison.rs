@@ -128,7 +128,7 @@ impl Comparison {
             ),
             Err(reason) => tracing::error!(
                 %reason,
-                "could not note on disk that the state is wrong: this member stays out of \
+                "could not record on disk that the state is wrong: this member stays out of \
                  service; check its disk and restart it"
             ),
         }
@@ -228,7 +228,7 @@ impl Comparison {
             other => other.map(|_nothing_noted| ()),
         };
         if let Some(Err(error)) = self.readers.run(forget).await {
-            tracing::warn!(%error, "could not note on disk that the state is right");
+            tracing::warn!(%error, "could not record on disk that the state is right");
         }
     }
 }

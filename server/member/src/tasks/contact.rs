@@ -54,12 +54,12 @@ pub(super) async fn tell_silence(cluster: Cluster) {
         for member in now.difference(&silent) {
             let name = cluster.name_of(*member);
             let reason = cluster.peers.why(*member).await;
-            tracing::warn!(%member, name, reason, "this member does not answer");
+            tracing::warn!(%member, name, reason, "this member does not respond");
         }
         if cluster.leads() {
             for member in silent.difference(&now) {
                 let name = cluster.name_of(*member);
-                tracing::info!(%member, name, "this member answers again, or was removed");
+                tracing::info!(%member, name, "this member responds again, or was removed");
             }
         }
         silent = now;
@@ -84,7 +84,7 @@ pub(super) async fn tell_quorum(cluster: Cluster) {
             let others = others_and_why(&cluster).await;
             tracing::warn!(
                 others,
-                "no leader: this member reaches no majority of the cluster; writes and linearizable reads wait for one"
+                "no leader: this member reaches no quorum; writes and linearizable reads wait for one"
             );
         }
     }

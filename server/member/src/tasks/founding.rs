@@ -50,7 +50,7 @@ pub(super) async fn explain(
             is_told = true;
             tracing::warn!(
                 silent = silent.len(), reasons = ?silent, refusals = ?refusals,
-                "the new cluster waits for a majority of its founding members"
+                "the new cluster waits for a quorum of its founding members"
             );
         }
     }

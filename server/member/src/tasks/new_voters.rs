@@ -23,7 +23,7 @@ pub(super) async fn promote(cluster: Cluster, changes: Arc<MemberChanges>) {
         let Some(member) = caught_up(&cluster) else { continue };
         match changes.change_here(&MemberChange::Seat(member)).await {
             Attempt::Applied(applied) if applied.outcome.is_ok() => {
-                tracing::info!(%member, "has caught up and votes");
+                tracing::info!(%member, "a new member has caught up and is now a voter");
             }
             // The next round tries again, unless another leader has done it.
             _ => tracing::debug!(%member, "does not vote yet"),

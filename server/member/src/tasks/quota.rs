@@ -37,7 +37,7 @@ pub(super) async fn watch(cluster: Cluster, writer: Arc<Writer>, quota: Quota, c
             let clear = AlarmChange { raise: false, member, kind: AlarmKind::NoSpace };
             match writer.write_own(Command::Alarm(clear)).await {
                 Ok(()) => {
-                    tracing::info!(%member, "there is room again: the alarm NOSPACE is taken back")
+                    tracing::info!(%member, "the data is below the quota again: alarm NOSPACE cleared")
                 }
                 Err(error) => tracing::debug!(%error, "alarm NOSPACE could not be cleared yet"),
             }

@@ -127,7 +127,7 @@ impl Reclaim {
                         bytes_after = after.taken,
                         bytes_alive = after.alive,
                         seconds = began.elapsed().as_secs(),
-                        "room was given back to the device"
+                        "freed disk space"
                     );
                 }
                 Err(ReclaimError::Fatal(_)) => return done,

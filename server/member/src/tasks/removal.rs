@@ -53,7 +53,7 @@ impl Removal {
         self.cluster.peers.note_removed();
         let note = move || self.markers.write(&Marker::Removed(true));
         if let Some(Err(error)) = self.readers.run(note).await {
-            tracing::warn!(%error, "could not note on disk that this member was removed");
+            tracing::warn!(%error, "could not record on disk that this member was removed");
         }
         self.availability.note_removed();
         Done
@@ -97,7 +97,7 @@ pub(super) async fn keep_presence(cluster: Cluster, availability: Arc<Availabili
         sleep(PULSE).await;
         if !presence.is_certain() {
             tracing::warn!(
-                "this process stood still; asking the other members whether this one was removed"
+                "this process was paused; asking the other members whether this one was removed"
             );
             let members = cluster.view().membership().1.nodes.clone();
             ask(&cluster, &members).await;

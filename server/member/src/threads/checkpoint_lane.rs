@@ -136,7 +136,7 @@ impl CheckpointLane {
             report: Box::new(move |report| match report {
                 Report::Durable(meta) => {
                     if is_told.swap(false, Ordering::Relaxed) {
-                        tracing::info!("there is room for checkpoints again");
+                        tracing::info!("there is free space for checkpoints again");
                     }
                     if durable.try_send((generation, meta)).is_err() {
                         fatal.raise(LaneError::NotFollowedUp);
@@ -144,9 +144,7 @@ impl CheckpointLane {
                 }
                 Report::NoSpace => {
                     if !is_told.swap(true, Ordering::Relaxed) {
-                        tracing::warn!(
-                            "no room for a checkpoint; it is tried again until there is"
-                        );
+                        tracing::warn!("no free space for a checkpoint; retrying until there is");
                     }
                 }
                 // The folder of a replaced state may be gone already.

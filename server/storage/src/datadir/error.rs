@@ -109,7 +109,7 @@ pub enum DataDirError {
     },
     /// The log is not in the data directory, and no `--wal-dir` names another folder.
     #[error(
-        "{}/member/wal, the log, is missing; if it was moved, name its folder with --wal-dir; if it is lost, restore \
+        "{}/member/wal, the log, is missing; if it was moved, name its directory with --wal-dir; if it is lost, restore \
          a snapshot, or remove the member and add it anew", root.display()
     )]
     LogMissing {

@@ -49,7 +49,7 @@ impl MemberFigures {
         );
         registry.register(
             "kvd_member_silent_seconds",
-            "On the leader: seconds since a member's last answer",
+            "On the leader: seconds since a member's last response",
             self.silent_seconds.clone(),
         );
         registry.register(

@@ -166,7 +166,7 @@ impl LogMeters {
     fn register(&self, registry: &mut Registry) {
         registry.register(
             "kvd_write_stage_seconds",
-            "Seconds of a write's stages: queued for the log, synced, replicated to a majority, applied",
+            "Seconds of a write's stages: queued for the log, synced, replicated to a quorum, applied",
             self.stages.clone(),
         );
         registry.register(

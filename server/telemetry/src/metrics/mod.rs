@@ -167,7 +167,7 @@ impl Metrics {
             ),
             (
                 "etcd_server_proposals_pending",
-                "Proposals that wait for an answer",
+                "Proposals that wait for a response",
                 &self.figures.proposals_pending,
             ),
         ];
@@ -194,7 +194,7 @@ impl Metrics {
             ),
             (
                 "kvd_disk_nearly_full",
-                "Whether the disk has so little room that this member refuses writes that add data",
+                "Whether the disk has so little free space that this member refuses writes that add data",
                 &self.figures.disk_nearly_full,
             ),
         ];

@@ -7,10 +7,10 @@ const SLOW: [&str; 7] = [
     "slow request",
     "apply request took too long",
     "slow fdatasync",
-    "this process stood still",
-    "this member does not answer",
-    "the new cluster waits for a majority",
-    "no leader: this member reaches no majority",
+    "this process was paused",
+    "this member does not respond",
+    "the new cluster waits for a quorum",
+    "no leader: this member reaches no quorum",
 ];
 
 /// Whether a log line reports a problem: a JSON line by its level, any other line if it mentions a panic, as the output
