@@ -19,7 +19,9 @@ use crate::client::{CLIENTS, Scene, member, members};
 use crate::convert;
 use crate::machine::{CLIENT_PORT, Machine};
 use crate::net::channel;
-use crate::run::HEALTHY_MS;
+
+/// Simulated time for which clients continue after the faults.
+pub const HEALTHY_MS: u64 = 1_000;
 
 /// Pause between two attempts to reach a member.
 const RETRY: Duration = Duration::from_millis(200);

@@ -8,7 +8,7 @@ use kvd_tls::{
     Source,
 };
 
-use crate::machine::NAMES;
+use crate::net::NAMES;
 
 /// What a member needs to accept others and to connect to them. Must be called in the simulation, whose randomness and
 /// time then determine the certificate.

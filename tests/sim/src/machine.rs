@@ -27,9 +27,6 @@ use clock::Clock;
 pub use clock::Gained;
 pub use harm::Image;
 
-/// Host names of the members; a run uses the first three, or all.
-pub const NAMES: [&str; 5] = ["m1", "m2", "m3", "m4", "m5"];
-
 /// Port for clients.
 pub const CLIENT_PORT: u16 = 2379;
 

@@ -11,6 +11,9 @@ use kvd_member::net::{Accepted, BoxFuture, BoxIo, Listen, Net};
 use tonic::transport::{Channel, Endpoint};
 use turmoil::net::{TcpListener, TcpStream};
 
+/// Host names of the members; a run uses the first three, or all.
+pub const NAMES: [&str; 5] = ["m1", "m2", "m3", "m4", "m5"];
+
 /// The simulated network.
 #[derive(Clone, Copy, Debug)]
 pub struct SimNet;

@@ -11,13 +11,14 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::watch as signal;
 use turmoil::{Builder, Sim};
 
-use crate::audit::{Audit, AuditSlot, audit};
+use crate::audit::{Audit, AuditSlot, HEALTHY_MS, audit};
 use crate::client::{
     CLIENTS, Scene, caretaker, keeper, kv, lease, member, members, operator, tenant, watch, witness,
 };
 use crate::fault::{self, Kind, Nemesis};
 use crate::invariant::Invariants;
-use crate::machine::{Flags, Gained, Machine, NAMES};
+use crate::machine::{Flags, Gained, Machine};
+use crate::net::NAMES;
 use crate::observe::Observer;
 use crate::record::Record;
 use crate::report::Report;
@@ -25,9 +26,6 @@ use crate::rights::Rights;
 
 /// Simulated time with faults.
 const FAULTS_MS: u64 = 8_000;
-
-/// Simulated time for which clients continue after the faults.
-pub const HEALTHY_MS: u64 = 1_000;
 
 /// Simulated time after which a healthy cluster must have converged.
 const CONVERGED_MS: u64 = 30_000;

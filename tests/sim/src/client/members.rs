@@ -10,7 +10,8 @@ use rand::{RngExt, SeedableRng};
 use tonic::transport::Channel;
 
 use super::Scene;
-use crate::machine::{Leaves, Machine, NAMES};
+use crate::machine::{Leaves, Machine};
+use crate::net::NAMES;
 
 /// Time limit for one call.
 const LIMIT: Duration = Duration::from_secs(3);

@@ -9,7 +9,8 @@ use rand::RngExt;
 use turmoil::Sim;
 
 use super::{End, Nemesis};
-use crate::machine::{Machine, NAMES};
+use crate::machine::Machine;
+use crate::net::NAMES;
 
 impl Nemesis {
     /// The leader receives nothing any more, unless another member is already in this state, or the others could not

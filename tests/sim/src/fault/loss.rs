@@ -8,7 +8,8 @@ use rand::RngExt;
 use turmoil::Sim;
 
 use super::{End, Nemesis};
-use crate::machine::{Machine, NAMES};
+use crate::machine::Machine;
+use crate::net::NAMES;
 
 impl Nemesis {
     /// Cuts off the members that must miss the next writes.

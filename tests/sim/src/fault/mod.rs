@@ -26,7 +26,8 @@ use rand::{RngExt, SeedableRng};
 use turmoil::Sim;
 
 use crate::client::CLIENTS;
-use crate::machine::{Cut, Leaves, Machine, NAMES, Stop};
+use crate::machine::{Cut, Leaves, Machine, Stop};
+use crate::net::NAMES;
 use crate::report::Coverage;
 
 /// A kind of fault, with the name used for counting.

@@ -7,7 +7,8 @@ use turmoil::Sim;
 
 use super::{End, Nemesis};
 use crate::client::CLIENTS;
-use crate::machine::{Machine, NAMES};
+use crate::machine::Machine;
+use crate::net::NAMES;
 
 /// A fault of links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

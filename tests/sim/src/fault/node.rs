@@ -4,7 +4,7 @@ use rand::RngExt;
 use turmoil::Sim;
 
 use super::{End, Excuse, Nemesis};
-use crate::machine::NAMES;
+use crate::net::NAMES;
 
 /// A fault of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use kvd_core::view::StateHash;
 
-use crate::machine::NAMES;
+use crate::net::NAMES;
 
 /// The leadership that made an entry: a term and the leader's id, because two leaders can have the same term. Later
 /// ones are greater.

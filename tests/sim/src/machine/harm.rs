@@ -7,7 +7,8 @@ use kvd_core::checkpoint::mem::Fault;
 use kvd_member::stores::mem::MemStores;
 use kvd_storage::fs::{Lie, Operation, SimDisk};
 
-use super::{Machine, NAMES};
+use super::Machine;
+use crate::net::NAMES;
 
 /// Selects the files that have the log's entries.
 const SEGMENTS: &str = ".seg";

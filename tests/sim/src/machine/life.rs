@@ -29,9 +29,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
-use super::{CLIENT_PORT, DATA_DIR, Machine, MachineState, NAMES, Stop, id};
+use super::{CLIENT_PORT, DATA_DIR, Machine, MachineState, Stop, id};
 use crate::encryption;
-use crate::net::{SimNet, certified};
+use crate::net::{NAMES, SimNet, certified};
 
 const PEER_PORT: u16 = 2380;
 
