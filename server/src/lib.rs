@@ -12,5 +12,4 @@ mod run;
 pub mod service;
 pub mod times;
 
-pub use kvd_net::listen;
 pub use run::{Ending, process, run};

@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvd_net::shutdown::Shutdown;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -14,7 +15,6 @@ use crate::Caller;
 use crate::error::Unavailable;
 use crate::fence::Fence;
 use crate::limits::LOST_AFTER;
-use crate::shutdown::Shutdown;
 
 /// If the process did not run for longer than this, it was frozen.
 const STANDSTILL: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvd_config::{AutoCompaction, Topology};
 use kvd_core::ids::MemberId;
 use kvd_core::members::Rules;
+use kvd_net::shutdown::Shutdown;
 use kvd_storage::datadir::MarkerFiles;
 use kvd_storage::fs::Disk;
 use kvd_storage::space::Level;
@@ -18,7 +19,6 @@ use tokio::sync::watch;
 
 use crate::fatal::FatalSignal;
 use crate::peer::dialer::Dialer;
-use crate::shutdown::Shutdown;
 use crate::stores::Stores;
 use crate::threads::Threads;
 use crate::threads::log_lane::{Random, SyncDelay};

@@ -40,8 +40,6 @@ mod tasks;
 pub mod threads;
 pub mod watch;
 
-pub use kvd_net::{Client, shutdown, transport as net};
-
 pub use self::caller::{Caller, User};
 pub use self::peer::dialer::Dialer;
 pub use self::raft::{ConsensusError, UnreadableLog};

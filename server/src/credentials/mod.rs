@@ -22,7 +22,8 @@ use kvd_core::query::AppliedIndex;
 use kvd_member::error::RequestError;
 use kvd_member::node::Node;
 use kvd_member::request::Consistency;
-use kvd_member::{Caller, Client, User};
+use kvd_member::{Caller, User};
+use kvd_net::Client;
 use rand::TryRng as _;
 use thiserror::Error;
 

@@ -10,9 +10,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::BodyExt as _;
-use kvd_member::Client;
 use kvd_member::budget::{Budgets, Share};
 use kvd_member::error::Unavailable;
+use kvd_net::Client;
 use tonic::Status;
 use tower::ServiceExt as _;
 

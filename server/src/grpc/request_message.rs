@@ -9,15 +9,15 @@ use http::HeaderMap;
 use http_body::Body;
 use http_body_util::BodyExt as _;
 use kvd_core::outcome::Rejection;
-use kvd_member::Client;
 use kvd_member::budget::{Budgets, Share};
+use kvd_net::Client;
+use kvd_net::listen::limits::STREAM_WINDOW_BYTES;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::limits::{MESSAGE_COPIES, SMALL_MESSAGE_BYTES, TXN_PART_BYTES};
 use super::messages::{self, PREFIX_BYTES};
 use super::{status, txn_parts};
-use crate::listen::limits::STREAM_WINDOW_BYTES;
 
 /// The limits of the messages of one method.
 #[derive(Clone, Debug)]

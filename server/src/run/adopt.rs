@@ -21,9 +21,10 @@ use kvd_core::ids::MemberId;
 use kvd_etcd_files::{EtcdMember, Seat, SnapshotFile};
 use kvd_member::Dialer;
 use kvd_member::lifecycle::{self, Flags, Takeover};
-use kvd_member::net::Tcp;
 use kvd_member::peer_side::PeerSide;
 use kvd_net::encryption::Encryption;
+use kvd_net::listen;
+use kvd_net::transport::Tcp;
 use kvd_storage::datadir::{Adoption, DataDirError, ETCD_BACKUP, MarkerFiles};
 use kvd_telemetry::metrics::TlsMeters;
 use tokio::sync::watch;
@@ -33,7 +34,6 @@ use self::agreement::{Decision, Report, Stage};
 use self::directory::{Directory, Joined, parse_note};
 use self::election::{Election, urls_of_others};
 use super::ports::bind_peers;
-use crate::listen;
 
 /// Interval between two rounds of questions to the other members.
 const POLL: Duration = Duration::from_millis(200);

@@ -17,11 +17,12 @@ use kvd_config::{Config, ETCD_VERSION, Topology};
 use kvd_member::Dialer;
 use kvd_member::fatal::FatalSignal;
 use kvd_member::lifecycle::{self, Ids};
-use kvd_member::net::Tcp;
 use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::give_way;
 use kvd_net::encryption::Encryption;
+use kvd_net::listen::{self, ConnectionLimits, Endpoint, Guard};
+use kvd_net::shutdown::Shutdown;
+use kvd_net::transport::Tcp;
 use kvd_storage::datadir::call_off_start;
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
@@ -33,7 +34,6 @@ use self::adopt::Adopted;
 use self::ports::Ports;
 use self::world::{Shared, member_config, open_world};
 use crate::backups::Backups;
-use crate::listen::{self, ConnectionLimits, Endpoint, Guard};
 use crate::service::convert::maintenance::quota_bytes;
 
 /// Maximum time for a stop. Beyond it the process ends anyway, because a device may hang.

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use axum::Router;
 use kvd_config::{Config, Network, Url};
-use kvd_member::net::Tcp;
 use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
 use kvd_member::threads::give_way;
 use kvd_net::encryption::Encryption;
+use kvd_net::listen::{
+    self, Age, ConnectionLimits, ConnectionThreads, Endpoint, Guard, Port, Services,
+};
+use kvd_net::shutdown::Shutdown;
+use kvd_net::transport::Tcp;
 use kvd_telemetry::metrics::{Metrics, TlsMeters};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{nice_of_clients, random_number};
 use crate::credentials::Credentials;
-use crate::listen::{
-    self, Age, ConnectionLimits, ConnectionThreads, Endpoint, Guard, Port, Services,
-};
 use crate::times::Times;
 use crate::{http, service};
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
+use kvd_net::shutdown::Shutdown;
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 

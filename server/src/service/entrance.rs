@@ -9,10 +9,9 @@ use axum::extract::Request;
 use http::HeaderValue;
 use http::uri::Authority;
 use kvd_config::{SharedAddress, Url};
+use kvd_net::listen::Services;
 use kvd_proto::etcdserverpb::Member;
 use kvd_proto::proxy::{MEMBER_PATH, SCHEME};
-
-use crate::listen::Services;
 
 /// Header of each answer with the member's name.
 const MEMBER: &str = "kv-member";

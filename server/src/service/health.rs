@@ -4,14 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, stream};
+use kvd_member::node::Node;
+use kvd_net::shutdown::Shutdown;
 use kvd_proto::health as pb;
 use kvd_proto::health::health_check_response::ServingStatus;
 use kvd_proto::health::health_server::Health;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
-
-use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
 
 /// Serves health.
 pub(crate) struct HealthService {

@@ -9,7 +9,7 @@ use kvd_core::ids::LeaseId;
 use kvd_core::outcome::Response as Answer;
 use kvd_member::error::Unavailable;
 use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
+use kvd_net::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::lease_server::Lease;
 use rand::rngs::StdRng;

@@ -28,8 +28,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::response::Response;
 use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
+use kvd_net::listen::Services;
 use kvd_net::request::is_grpc;
+use kvd_net::shutdown::Shutdown;
 use kvd_proto::etcdserverpb::auth_server::AuthServer;
 use kvd_proto::etcdserverpb::cluster_server::ClusterServer;
 use kvd_proto::etcdserverpb::lease_server::LeaseServer;
@@ -59,7 +60,6 @@ use crate::credentials::Credentials;
 use crate::grpc::call::Call;
 use crate::grpc::interceptor::Interceptor;
 use crate::grpc::{generated, methods};
-use crate::listen::Services;
 use crate::times::Times;
 
 /// Changes the seed for locks and elections, so that they draw other lease ids than the Lease service.

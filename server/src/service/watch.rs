@@ -13,10 +13,10 @@ use futures_util::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _}
 use http::HeaderMap;
 use kvd_member::error::Unavailable;
 use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
 use kvd_member::watch::{
     Create, INVALID_TOKEN, OLD_REVISION, TOO_MANY, WatchMessages, WatchStream,
 };
+use kvd_net::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
 use pb::watch_request::RequestUnion;
 use tokio::task::AbortHandle;

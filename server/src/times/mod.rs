@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use kvd_member::node::Node;
-use kvd_member::shutdown::Shutdown;
+use kvd_net::shutdown::Shutdown;
 use kvd_proto::members::RevisionAtReply;
 
 use self::notes::{Change, Notes};

@@ -9,7 +9,7 @@ use std::iter;
 use futures_util::FutureExt as _;
 use http::request::Parts;
 use http::uri::Authority;
-use kvd::listen::Lenient;
+use kvd_net::listen::Lenient;
 use tokio::io::AsyncReadExt as _;
 
 use crate::connection::Connection;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use http::header::USER_AGENT;
 use hyper_util::rt::TokioIo;
-use kvd_member::Client;
-use kvd_member::net::{Accepted, BoxFuture, BoxIo, Listen, Net};
+use kvd_net::Client;
+use kvd_net::transport::{Accepted, BoxFuture, BoxIo, Listen, Net};
 use tonic::transport::{Channel, Endpoint};
 use turmoil::net::{TcpListener, TcpStream};
 

@@ -27,7 +27,7 @@ use crate::request::{
     Door, Journal, LargeAnswers, LeaseRequests, Maintenance, MemberRequests, Reader, Requests,
     Writer,
 };
-use crate::shutdown::Shutdown;
+use kvd_net::shutdown::Shutdown;
 
 /// One member of the cluster.
 pub struct Node {

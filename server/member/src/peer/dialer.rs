@@ -5,9 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvd_config::{Scheme, Url};
+use kvd_net::transport::{BoxIo, Net, connect_unix};
 use kvd_tls::Connector;
-
-use crate::net::{BoxIo, Net, connect_unix};
 
 /// Opens connections to other members.
 #[derive(Clone)]

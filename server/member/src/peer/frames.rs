@@ -9,13 +9,13 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use kvd_net::transport::BoxIo;
 use prost::Message;
 use sync_wrapper::SyncWrapper;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tonic::Status;
 
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
-use crate::net::BoxIo;
 
 /// Bytes of a length.
 const LENGTH_BYTES: usize = 4;

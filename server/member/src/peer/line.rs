@@ -8,14 +8,13 @@ use std::task::{Context, Poll, ready};
 
 use kvd_core::ids::MemberId;
 use kvd_core::mutants::{Mutant, active};
+use kvd_net::shutdown::Shutdown;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::transport::channel::ResponseFuture;
 use tonic::transport::{Channel, Error};
 use tonic::{Code, Status};
 use tower::Service;
-
-use crate::shutdown::Shutdown;
 
 /// Metadata that marks a refusal because the caller was removed.
 const REMOVED: &str = "kvd-removed";

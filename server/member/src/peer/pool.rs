@@ -12,6 +12,8 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use kvd_config::Url;
 use kvd_core::ids::{Incarnation, MemberId};
+use kvd_net::shutdown::Shutdown;
+use kvd_net::transport::BoxIo;
 use kvd_proto::peer::peer_client::PeerClient;
 use kvd_proto::peer::{HelloReply, HelloRequest};
 use kvd_telemetry::metrics::PeerMeters;
@@ -24,8 +26,6 @@ use super::dialer::Dialer;
 use super::identity::{self, Identity, PROTOCOL};
 use super::line::{self, Line};
 use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_MESSAGE_BYTES_MAX};
-use crate::net::BoxIo;
-use crate::shutdown::Shutdown;
 
 /// How long a host may take to accept a connection. Its operating system does that, however slow the member is.
 const ACCEPTS: Duration = Duration::from_millis(300);

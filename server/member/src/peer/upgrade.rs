@@ -10,13 +10,13 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvd_core::ids::MemberId;
+use kvd_net::transport::BoxIo;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::frames::Frames;
 use super::line;
 use super::pool::{CallError, Peers};
-use crate::net::BoxIo;
 
 /// The path at which members accept frames with entries.
 pub const APPENDS: &str = "/kvd/peer/appends";

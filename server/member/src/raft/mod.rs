@@ -61,8 +61,8 @@ use self::state_machine::StateMachine;
 use self::types::{PeerNode, Proposed, TypeConfig};
 use crate::apply::Applier;
 use crate::peer::pool::Peers;
-use crate::shutdown::Shutdown;
 use crate::threads::ReaderPool;
+use kvd_net::shutdown::Shutdown;
 
 type Openraft = openraft::Raft<TypeConfig, StateMachine>;
 

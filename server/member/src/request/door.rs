@@ -7,6 +7,7 @@ use kvd_core::auth::{Auth, AuthError, Need};
 use kvd_core::ids::Index;
 use kvd_core::outcome::Rejection;
 use kvd_core::view::View;
+use kvd_net::Client;
 use tokio::time::timeout;
 
 use crate::availability::Availability;
@@ -15,7 +16,7 @@ use crate::error::{RequestError, Unavailable};
 use crate::handles::Handles;
 use crate::migration::check_not_moved;
 use crate::watch::{WatchMessages, WatchStream, Watches};
-use crate::{Caller, Client, User, audit};
+use crate::{Caller, User, audit};
 
 /// Pause between two checks for a leader while a call waits for one.
 const LEADER_POLL: Duration = Duration::from_millis(20);

@@ -6,11 +6,11 @@
 use std::error::Error;
 
 use futures_util::FutureExt as _;
+use kvd_net::shutdown::Shutdown;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 
 use crate::fatal::FatalSignal;
-use crate::shutdown::Shutdown;
 
 type Failure = Box<dyn Error + Send + Sync>;
 

@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kvd_net::Client;
 
-use crate::Client;
 use crate::budget::{Budget, Share};
 
 /// Events in the wire format of `WatchResponse.events`, encoded once for all watchers of them.

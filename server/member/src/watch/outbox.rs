@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use kvd_core::ids::Revision;
+use kvd_net::Client;
 use tokio::sync::Notify;
 
 use super::batch::Batch;
 use super::request::WatchId;
-use crate::Client;
 use crate::error::Unavailable;
 use crate::limits::{
     WATCH_ANSWERS_MAX, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_BYTES_MIN,

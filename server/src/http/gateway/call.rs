@@ -9,8 +9,8 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
 use http_body_util::BodyExt;
-use kvd_member::Client;
 use kvd_member::budget::holding;
+use kvd_net::Client;
 use tonic::Status;
 use tower::ServiceExt;
 

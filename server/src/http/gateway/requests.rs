@@ -9,8 +9,9 @@ use futures_util::stream;
 use http::request::Parts;
 use http_body_util::BodyExt;
 use kvd_core::outcome::Rejection;
-use kvd_member::Client;
 use kvd_member::budget::Share;
+use kvd_net::Client;
+use kvd_net::listen::limits::STREAM_WINDOW_BYTES;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tonic::Status;
 
@@ -18,7 +19,6 @@ use super::{body_bytes_max, call, json};
 use crate::grpc::limits::SMALL_MESSAGE_BYTES;
 use crate::grpc::request_message::Intake;
 use crate::grpc::status;
-use crate::listen::limits::STREAM_WINDOW_BYTES;
 
 /// The messages of a body that is being read.
 pub(super) struct Requests {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_config::{ClusterState, Config};
 use kvd_member::Dialer;
-use kvd_member::shutdown::Shutdown;
+use kvd_net::listen::{self, Port};
+use kvd_net::shutdown::Shutdown;
 
 use super::reports::{self, Peer};
 use super::{POLL, Progress, urls_in_flags};
-use crate::listen::{self, Port};
 
 /// How long a member whose flags name no other one waits for calls of members. Those of a takeover, of etcd and of kvd
 /// all call more often.

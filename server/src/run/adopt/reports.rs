@@ -23,7 +23,7 @@ use kvd_config::Url;
 use kvd_core::ids::MemberId;
 use kvd_member::Dialer;
 use kvd_member::peer_side::PeerSide;
-use kvd_member::shutdown::Shutdown;
+use kvd_net::shutdown::Shutdown;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
