@@ -35,7 +35,7 @@ fn kubeadms_control_plane_moves_to_kvd_and_back_as_the_page_says() -> Result<()>
     plane.follow("Taking over the data directories")?;
     plane.check("kvd")?;
     // As `kubeadm upgrade` does once it was told. For such a tag, it chooses the flags of etcd 3.5.
-    let image = format!("    imageRepository: {REPOSITORY}\n    imageTag: 0.1.0\n");
+    let image = format!("    imageRepository: {REPOSITORY}\n    imageTag: 0.2.0\n");
     plane.nodes[1].write_manifest(&image)?;
     plane.run(&[1], "healthy")?;
     plane.follow("Back to etcd through a snapshot")?;
