@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::source::{File, files, rust_files};
+use crate::source::{File, files, rust_files, words};
 
 #[test]
 fn links_lead_somewhere() {
@@ -41,6 +41,24 @@ fn anchors(page: &str) -> impl Iterator<Item = String> {
         let heading = line.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
         heading.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
     })
+}
+
+#[test]
+fn the_checks_of_the_invariants_exist() {
+    let page = include_str!("../../server/ARCHITECTURE.md");
+    let section =
+        page.split("\n## ").find(|part| part.starts_with("Invariants")).unwrap_or_default();
+    let checks: Vec<_> = section.split('`').filter_map(|name| name.split_once("::")).collect();
+    assert!(checks.len() > 20, "the table was not found");
+    let files = rust_files();
+    for (owner, function) in checks {
+        let defines = |file: &File| {
+            let has_owner =
+                file.path.ends_with(&format!("/{owner}.rs")) || file.text.contains(owner);
+            has_owner && words(&file.text).any(|word| word == function)
+        };
+        assert!(files.iter().any(defines), "{owner}::{function} does not exist");
+    }
 }
 
 /// Operators search the page for the message that they see, so it must change with the code.

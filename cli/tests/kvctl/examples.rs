@@ -157,7 +157,7 @@ fn bounded(script: &str) -> String {
 
 /// The commands in the README, which start kvctl with cargo.
 fn readme() -> Result<Examples> {
-    const KVCTL: &str = "cargo run --release --bin kvctl -- ";
+    const KVCTL: &str = "cargo run --profile quick --bin kvctl -- ";
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let commands = text.lines().filter_map(|line| line.strip_prefix(KVCTL));
