@@ -13,7 +13,7 @@ use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
 use kvd_kit::{programs, wait};
 use kvd_member::Dialer;
 use kvd_member::lifecycle::members_now;
-use kvd_member::net::Tcp;
+use kvd_net::transport::Tcp;
 use kvd_tests::fault::caller::Caller;
 use kvd_tls::issue::{Authority, Issued, Order};
 use kvd_tls::{ClientSettings, Connector, Identity, Source};
