@@ -47,6 +47,6 @@ pub(crate) const FAMILY: Family = Family {
         Entry::new::<lease::Lease>("lease"),
         Entry::new::<lock::Lock>("lock"),
         Entry::new::<elect::Elect>("elect"),
-        Entry::new::<held::guard::Guard>(held::guard::NAME),
+        Entry::local::<held::guard::Guard>(held::guard::NAME),
     ],
 };

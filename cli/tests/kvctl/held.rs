@@ -35,7 +35,11 @@ fn a_kvctl_that_stands_still_loses_its_group() -> Result<()> {
 fn a_killed_guard_takes_its_group_along() -> Result<()> {
     let scene = Scene::new()?;
     let mut holder = scene.hold(LONG, IGNORES_TERM)?;
-    kill_process(holder.guard()?, Signal::KILL)?;
+    let guard = holder.guard()?;
+    // The guard starts its third thread once it has reported the group.
+    let threads = format!("/proc/{}/task", guard.as_raw_nonzero());
+    wait::until("kvctl knows the group", || Ok(std::fs::read_dir(&threads)?.count() >= 3))?;
+    kill_process(guard, Signal::KILL)?;
     assert!(!holder.kvctl.wait()?.success());
     assert_eq!((holder.alive()?, scene.taken()?), (0, 0), "given back when nobody used it");
     Ok(())

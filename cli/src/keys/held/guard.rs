@@ -14,9 +14,8 @@ use clap::Args;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use super::orders::{Order, now};
-use crate::command::{DryRun, Needs, Run};
+use crate::command::{Invocation, RunLocally};
 use crate::failure::Failure;
-use crate::global::Global;
 use crate::output::Outcome;
 use crate::system::{ending, not_started};
 
@@ -44,11 +43,8 @@ enum Event {
     Ended(io::Result<ExitStatus>),
 }
 
-impl Run for Guard {
-    const NEEDS: Needs = Needs::Nothing;
-    const DRY_RUN: DryRun<Self> = DryRun::Refused;
-
-    async fn run(self, _: &Global) -> Result<Outcome, Failure> {
+impl RunLocally for Guard {
+    fn run(self, _: Invocation) -> Result<Outcome, Failure> {
         let [orders, report, program, arguments @ ..] = self.arguments.as_slice() else {
             return Err(Failure::bad_args("lock and elect run this"));
         };

@@ -59,7 +59,8 @@ pub(crate) async fn run(
     let ended = tokio::task::spawn_blocking(move || {
         let status = guard.wait()?;
         let mut group = String::new();
-        // All writers have ended, so this does not wait.
+        // If the guard was killed before its report, this waits for the command, which has the pipe too. The lock stays
+        // held until then.
         let _unread = BufReader::new(reports).read_line(&mut group);
         io::Result::Ok((status, group.trim().parse().ok().and_then(Pid::from_raw)))
     });
