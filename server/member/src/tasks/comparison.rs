@@ -142,7 +142,7 @@ impl Comparison {
             let noted = Divergence { fetch_from: majority, rebuilds };
             markers.write(&Marker::Diverged(noted.clone())).map(|()| noted)
         };
-        self.readers.run(note).await
+        self.readers.write(note).await
     }
 
     /// Logs once for each member that its state is wrong, and once that it is right again.

@@ -52,7 +52,7 @@ impl Removal {
         tracing::warn!(member = %self.cluster.own_id(), "this member was removed from the cluster and stops");
         self.cluster.peers.note_removed();
         let note = move || self.markers.write(&Marker::Removed(true));
-        if let Some(Err(error)) = self.readers.run(note).await {
+        if let Some(Err(error)) = self.readers.write(note).await {
             tracing::warn!(%error, "could not record on disk that this member was removed");
         }
         self.availability.note_removed();

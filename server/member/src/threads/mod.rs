@@ -235,6 +235,15 @@ impl ReaderPool {
         queue.send(job).await.ok()?;
         receiver.await.ok()
     }
+
+    /// Like [`Self::run`], but a write that the next start needs happens even if its caller is cancelled.
+    pub(crate) async fn write<T: Send + 'static>(
+        &self,
+        write: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let pool = self.clone();
+        tokio::spawn(async move { pool.run(write).await }).await.ok()?
+    }
 }
 
 #[cfg(test)]
@@ -245,6 +254,18 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_write_outlives_its_caller() {
+        let readers = ReaderPool::of(Threads::Os, "test", 1, false).unwrap();
+        let (end, until_end) = std::sync::mpsc::channel::<()>();
+        let mut long = Box::pin(readers.run(move || until_end.recv()));
+        assert!((&mut long).now_or_never().is_none());
+        let (written, is_written) = oneshot::channel();
+        assert!(readers.write(move || written.send(())).now_or_never().is_none());
+        drop(end);
+        is_written.await.unwrap();
+    }
 
     #[tokio::test]
     async fn what_nobody_waits_for_any_more_is_not_begun() {

@@ -99,13 +99,13 @@ impl Line {
 }
 
 impl Open {
-    /// `None` if the leader cannot be reached within an election timeout, or is replaced meanwhile.
+    /// `None` if the leader cannot be reached within the timeout of a request, or is replaced meanwhile.
     async fn connect(to_leader: &ToLeader, leadership: Leadership) -> Option<Self> {
         let raft = to_leader.raft.clone();
         let opening = Link::open(&to_leader.peers, leadership.leader, &[], Lane::Requests);
         let link = tokio::select! {
             biased;
-            opened = timeout(raft.round_timeout(), opening) => opened.ok()?.ok()?,
+            opened = timeout(to_leader.timeout, opening) => opened.ok()?.ok()?,
             () = raft.superseded(leadership, Duration::ZERO) => return None,
         };
         let last_word = to_leader.last_word;
