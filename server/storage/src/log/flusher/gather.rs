@@ -49,7 +49,9 @@ impl Flusher {
             bytes = with_next;
             taken.push(next);
         }
-        let write_committed = memory.committed_unsaved && (bytes > 0 || idle);
+        // The position may have changed since the caller made room for this frame.
+        let has_room = bytes + Record::POSITION_BYTES <= room;
+        let write_committed = memory.committed_unsaved && (bytes > 0 || idle) && has_room;
         memory.committed_unsaved &= !write_committed;
         let since = memory.queued_since.take();
         if !memory.queue.is_empty() {
