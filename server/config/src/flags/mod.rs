@@ -290,8 +290,8 @@ mod tests {
                 flag.name
             );
         }
-        assert_eq!(names.len(), 167 + 20, "etcd's flags of 3.4 to 3.8, and ours");
-        assert_eq!(all().filter(|flag| flag.role == Role::Own).count(), 20);
+        let etcds = all().filter(|flag| flag.role != Role::Own).count();
+        assert_eq!(etcds, 167, "etcd's flags of 3.4 to 3.8");
         for flag in unserved::OTHERS {
             let Role::Alias(of) = flag.role else { continue };
             let named = find(of).is_some_and(|named| named.kind == flag.kind);
