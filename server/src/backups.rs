@@ -46,7 +46,6 @@ impl Backups {
         let source = Source { node: Arc::clone(node), meters: meters.clone() };
         let (told, mut readiness) = (stop.clone(), node.readiness());
         meters.enable();
-        source.keep_log_after(Index(0));
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             give_way(NICE);

@@ -38,6 +38,8 @@ pub struct MemberConfig {
     pub topology: Option<Topology>,
     /// Whether it leads only while no other voter can.
     pub avoids_leadership: bool,
+    /// Whether it writes backups. Its log then keeps all entries until the journal says which it needs.
+    pub writes_backups: bool,
     /// Limits, from its flags.
     pub limits: NodeLimits,
     /// Rules for changes of the membership, from its flags.

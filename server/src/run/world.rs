@@ -156,6 +156,7 @@ pub(super) fn member_config(
         client_urls: config.advertise_client_urls.clone(),
         topology: config.topology,
         avoids_leadership: config.avoids_leadership,
+        writes_backups: config.backup.is_some(),
         limits: NodeLimits {
             request_bytes_max: config.request_bytes_max,
             answer_bytes_max: config.response_bytes_max,

@@ -243,7 +243,8 @@ impl<'a> Parts<'a> {
             budgets,
             readers: ReaderPool::start(world.threads)?,
             scanners: ReaderPool::start(world.threads)?,
-            journaled: watch::Sender::new(Index(u64::MAX)),
+            // The replay of the log may make a checkpoint, so the first purge can come before the backups begin.
+            journaled: watch::Sender::new(Index(if config.writes_backups { 0 } else { u64::MAX })),
             odd_members: watch::Sender::default(),
             leader_changes: Counter::default(),
         };

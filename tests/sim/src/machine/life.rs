@@ -200,6 +200,7 @@ impl Machine {
             founders,
             topology: None,
             avoids_leadership: false,
+            writes_backups: false,
             peer_urls: self.peer_url(self.index),
             client_urls: url(self.index, CLIENT_PORT),
             limits: NodeLimits {
