@@ -122,7 +122,7 @@ fn a_majority_that_runs_is_not_left() -> anyhow::Result<()> {
     caller.put("k", "v")?;
     cluster.member(0).kill()?;
     let refusal = Refusal::of(Program::kvd()?.path(), &forced(&cluster), None)?;
-    refusal.ensure_says(&["lost its majority", "start without it"])?;
+    refusal.ensure_says(&["lost its quorum", "start without it"])?;
     cluster.member(0).restart()?;
     caller.ensure_same_hashes()
 }

@@ -131,11 +131,14 @@ pub enum Refusal {
     },
     /// `--force-new-cluster` was given, but these members are a quorum together with this one.
     #[error(
-        "--force-new-cluster is for a cluster that lost its majority, but {} still run: start without it, or stop them \
+        "--force-new-cluster is for a cluster that lost its quorum, but {} still run: start without it, or stop them \
          for good first",
         .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
     )]
     QuorumRuns(Vec<MemberId>),
+    /// The marker AWAITED cannot be read, so the member does not know when it may vote.
+    #[error("{0}")]
+    Awaited(String),
     /// Another process runs as this member.
     #[error(
         "member {member} already runs at {urls}, with the data directory that this one is a copy of: stop that process \

@@ -308,6 +308,9 @@ fn restart(facts: &Facts, own: Identity) -> Plan {
         // `check_markers` then refuses this start, and all later ones.
         return Plan::Mark(Marker::Removed(true));
     }
+    if let Some(error) = &facts.markers.awaited_error {
+        return Plan::Refuse(Refusal::Awaited(error.clone()));
+    }
     if let Some(vote) = &roll_call.missed_vote {
         return Plan::RaiseVote(vote.clone());
     }

@@ -42,6 +42,8 @@ pub struct Markers {
     /// AWAITED: the entry that the member must have before it takes part in an election, or the zero entry. The members
     /// that reported it as acknowledged or committed may be absent at the next start.
     pub awaited: LogId,
+    /// Why AWAITED cannot be read. Only a start that needs the entry is refused for it.
+    pub awaited_error: Option<String>,
     /// DIVERGED: whether the live state differs from the majority's.
     pub divergence: Divergence,
     /// ADOPTION: the member began with etcd's data.
@@ -127,12 +129,14 @@ impl MarkerFiles {
     pub fn read(&self) -> Result<Markers, DataDirError> {
         let names = self.list(MEMBER)?.unwrap_or_default();
         let has = |name: &str| names.iter().any(|found| found == name);
+        let awaited = self.parse(&names, AWAITED, parse_awaited);
         Ok(Markers {
             has_format: has("FORMAT"),
             founding: has(FOUNDING),
             forced: has(FORCED),
             removed: has(REMOVED),
-            awaited: self.parse(&names, AWAITED, parse_awaited)?.unwrap_or_default(),
+            awaited_error: awaited.as_ref().err().map(ToString::to_string),
+            awaited: awaited.unwrap_or_default().unwrap_or_default(),
             divergence: self.parse(&names, DIVERGED, parse_divergence)?.unwrap_or_default(),
             adoption: self.parse(&names, ADOPTION, parse_adoption)?,
             etcd: self.etcd_files()?,
@@ -302,7 +306,10 @@ mod tests {
             for text in ["", "term 7\n", "rebuilds 3\n", &unparsable] {
                 let disk = new_member();
                 replace_text(&disk, Path::new("data"), &path(name), text).unwrap();
-                let error = files(&disk).read().unwrap_err().to_string();
+                let error = match name {
+                    AWAITED => files(&disk).read().unwrap().awaited_error.unwrap(),
+                    _ => files(&disk).read().unwrap_err().to_string(),
+                };
                 assert!(error.contains(&format!("{name} is unreadable")), "{text:?}: {error}");
             }
         }

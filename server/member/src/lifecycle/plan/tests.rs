@@ -60,6 +60,7 @@ const TABLE: &[(&[Fact], &str)] = &[
     // A restart.
     (&[Twin],                                   "Refuse(Twin"),
     (&[CalledAsRemoved],                        "Refuse(Removed"),
+    (&[AwaitedDamaged],                         "Refuse(Awaited"),
     (&[Behind],                                 "CatchUp"),
     (&[OldCopy],                                "CatchUp"),
     (&[UpToDate, Awaiting],                     "CatchUp"),
@@ -85,7 +86,7 @@ enum Fact {
     Founding, Founded,
     MarkedRemoved, NotMarkedRemoved,
     Diverged, NotDiverged,
-    Awaiting, NotAwaiting,
+    Awaiting, NotAwaiting, AwaitedDamaged,
     EmptyLog, WholeLog, PurgedLog,
     HasVote, NoVote,
     NoState, BrokenStore, HasState,
@@ -188,10 +189,12 @@ fn pick_flags_and_markers(case: &mut Case) -> Facts {
         described: if case.is(OwnFlags, OtherFlags) { OWN.cluster } else { ClusterId(2) },
     };
     let fetch_from = if case.is(Diverged, NotDiverged) { vec![MemberId(2)] } else { vec![] };
+    let awaited = case.pick(&[Awaiting, NotAwaiting, AwaitedDamaged]);
     let markers = Markers {
         forced: matches!(force, ForceRepeated | ForceDropped),
         removed: case.is(MarkedRemoved, NotMarkedRemoved),
-        awaited: if case.is(Awaiting, NotAwaiting) { entry(LAST + 1) } else { entry(LAST) },
+        awaited: if awaited == Awaiting { entry(LAST + 1) } else { entry(LAST) },
+        awaited_error: (awaited == AwaitedDamaged).then(String::new),
         divergence: Divergence { fetch_from, rebuilds: 1 },
         ..Markers::default()
     };
@@ -296,7 +299,7 @@ fn is_safe(step: &Plan, case: &Case, facts: &Facts) -> bool {
         Plan::Found => may_run() && is_settled && is_new() && has(StateNew),
         Plan::Join => may_run() && is_settled && is_new(),
         Plan::Resume { electable_from } | Plan::CatchUp { electable_from } => {
-            may_run() && is_settled && is_informed(electable_from)
+            may_run() && is_settled && is_informed(electable_from) && !has(AwaitedDamaged)
         }
         Plan::GoAlone { .. } => may_run() && has(Forced) && has(QuorumLost),
         _ => true,
