@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::source::{File, code_only, rust_files, words};
+use crate::source::{File, production_code, rust_files, words};
 
 /// For each top-level module, the modules that it imports, each with a file that does.
 type Imports = BTreeMap<String, BTreeMap<String, String>>;
@@ -57,10 +57,6 @@ fn imports(files: &[File]) -> Imports {
 
 fn module_path(file: &File) -> Vec<&str> {
     file.path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect()
-}
-
-fn production_code(file: &File) -> String {
-    code_only(file.text.split("\nmod tests {").next().unwrap_or_default())
 }
 
 /// The first segment of the path that starts here, or of each path in the braces that start here.

@@ -1,6 +1,6 @@
 //! Checks what each crate depends on, and where code names certain libraries and messages.
 
-use crate::source::{File, code_only, files, rust_files, words};
+use crate::source::{File, code_only, files, production_code, rust_files, words};
 
 /// All dependencies of the crates that must stay free of async code and of the network.
 const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -149,7 +149,7 @@ fn etcds_messages_stay_at_the_edge() {
             && !MESSAGES_SEEN_BY.iter().any(|folder| file.path.starts_with(folder))
     };
     let names =
-        |file: &File| words(&code_only(&file.text)).any(|word| ETCDS_MESSAGES.contains(&word));
+        |file: &File| words(&production_code(file)).any(|word| ETCDS_MESSAGES.contains(&word));
     let wrong = rust_files().into_iter().filter(|file| is_inside(file) && names(file));
     let wrong: Vec<String> = wrong.map(|file| file.path).collect();
     assert!(wrong.is_empty(), "these files name etcd's messages: {wrong:#?}");

@@ -69,6 +69,11 @@ pub(crate) fn code_only(text: &str) -> String {
     code
 }
 
+/// The same for a file, without its unit tests.
+pub(crate) fn production_code(file: &File) -> String {
+    code_only(file.text.split("\nmod tests {").next().unwrap_or_default())
+}
+
 /// The length of the comment or literal that starts here, or 0.
 fn skipped_at(text: &str, before: Option<char>) -> usize {
     if text.starts_with("//") {

@@ -228,7 +228,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_gateway_to_itself_does_not_start() {
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+        // The port must be free on all addresses, so it lies below those that Linux gives to outgoing connections.
+        let free = (30_000..32_768)
+            .find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok())
+            .unwrap();
         let tried = async |listen: &str, endpoint: &str| {
             let line = format!("start --listen-addr={listen}:{free} --endpoints={endpoint}");
             let flags = parse_line(&line).unwrap();
