@@ -57,7 +57,7 @@ pub enum FileError {
     InUse,
     /// The data directory has no log.
     #[error(
-        "it has no log in member/wal: if etcd's --wal-dir named another folder, give kvd the same flag, or link that folder there"
+        "it has no log in member/wal: if etcd's --wal-dir named another directory, give kvd the same flag, or link that directory there"
     )]
     NoLog,
     /// The data directory's log is malformed.

@@ -105,13 +105,13 @@ struct Target {
     /// Addresses of the new cluster's members, separated by commas
     #[arg(long, value_name = "HOST:PORT")]
     to: Option<String>,
-    /// User of the new cluster [default: --user]
+    /// User of the new cluster [default: the value of --user]
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     to_user: Option<String>,
-    /// File with the CA certificates that verify the new members [default: --cacert]
+    /// File with the CA certificates that verify the new members [default: the value of --cacert]
     #[arg(long, value_name = "FILE")]
     to_cacert: Option<String>,
-    /// File with this client's certificate for the new cluster [default: --cert]
+    /// File with this client's certificate for the new cluster [default: the value of --cert]
     #[arg(long, value_name = "FILE", requires = "to_key")]
     to_cert: Option<String>,
     /// File with the private key of that certificate
