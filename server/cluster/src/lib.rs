@@ -18,7 +18,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::log::Log;
 
@@ -229,7 +229,12 @@ impl Member {
 
     /// SIGSTOP: the process keeps its connections and answers nothing.
     pub fn pause(&self) -> anyhow::Result<()> {
-        self.signal(Signal::STOP)
+        self.signal(Signal::STOP)?;
+        // The other threads go on until the one that got the signal has had a CPU.
+        let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let process = Pid::from_child(&self.process);
+        rustix::io::retry_on_intr(|| waitid(WaitId::Pid(process), until))?;
+        Ok(())
     }
 
     /// SIGCONT, after [`Self::pause`].
