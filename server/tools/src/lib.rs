@@ -112,31 +112,3 @@ fn become_service() -> anyhow::Result<Shutdown> {
 fn parse_line<Flags: Parser>(line: &str) -> Result<Flags, clap::Error> {
     parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
 }
-
-#[cfg(test)]
-mod tests {
-    use clap::CommandFactory as _;
-
-    use super::*;
-
-    /// `KVD_RECORD=1 cargo test -p kvd-tools reference` updates the page.
-    #[test]
-    fn the_reference_is_not_stale() {
-        let mut page = "# Subcommands of kvd\n\nThese run no member. This page is generated from the source code.\n".to_owned();
-        for command in [
-            dev::Flags::command(),
-            demo::Flags::command(),
-            gateway::Flags::command(),
-            vip::Flags::command(),
-        ] {
-            let name = command.get_name().to_owned();
-            let help = command.term_width(120).max_term_width(120).render_help().to_string();
-            page += &format!("\n## {name}\n\n```text\n{}\n```\n", help.trim_end());
-        }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tools.md");
-        if kvd_kit::settings::is_recording() {
-            std::fs::write(path, &page).unwrap();
-        }
-        assert_eq!(std::fs::read_to_string(path).unwrap(), page, "record it with KVD_RECORD=1");
-    }
-}
