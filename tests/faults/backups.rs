@@ -176,7 +176,11 @@ fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()>
     cluster.member(0).restart()?;
     wait::ok("the journal goes on", || backups.restore(&[&during]))?;
     wait::until("the interrupted upload is deleted", || Ok(!unfinished.exists()))?;
-    wait::until("doctor is content", || Ok(!doctor(&cluster)?.contains("backup")))?;
+    wait::ok("doctor is content", || {
+        let findings = doctor(&cluster)?;
+        ensure!(!findings.contains("backup"), "{findings}");
+        Ok(())
+    })?;
 
     // Without the flag, the member keeps no log for the backup.
     cluster.member(0).terminate()?;

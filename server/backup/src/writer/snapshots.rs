@@ -28,7 +28,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 impl<M: Member, S: Store> Writer<'_, M, S> {
     /// Returns only if the history is no longer this cluster's own.
     pub(super) async fn snapshots(&self, tenure: &Tenure, found: History) {
-        self.count_gaps(tenure, &found);
+        self.count_gaps(tenure.tip(), &found);
         // First, because a member that keeps crashing during its snapshot would fill the store.
         self.judge(Step::Cleanup, self.remove(retention::abandoned(&found)).await);
         drop(found);
@@ -115,6 +115,9 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
 
     /// Deletes outdated files. Returns whether the history is still this cluster's own.
     async fn clean_up(&self, tenure: &Tenure) -> anyhow::Result<bool> {
+        // The journal goes on meanwhile, and the listing may lack its later parts.
+        let tip = tenure.tip();
+        let unbroken_from = tenure.unbroken_from.get();
         let histories = self.confirmed_histories().await?;
         let own = histories.into_iter().find(|history| history.directory == tenure.directory);
         let Some(history) = own else { return Ok(true) };
@@ -122,15 +125,18 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             tracing::warn!("a copy of this cluster writes into its backups");
             return Ok(false);
         }
-        self.count_gaps(tenure, &history);
+        // If the journal has left a gap meanwhile, it has counted that itself.
+        if tenure.unbroken_from.get() == unbroken_from {
+            self.count_gaps(tip, &history);
+        }
         let aborted = self.remove(retention::abandoned(&history)).await;
         self.remove(retention::outdated(&history, self.schedule.kept)).await?;
         aborted.map(|()| true)
     }
 
     /// The journal's way from the tip to a later snapshot is no gap yet.
-    fn count_gaps(&self, tenure: &Tenure, history: &History) {
-        let gaps = history.gaps_before(tenure.tip().map_or(Index(u64::MAX), |tip| tip.at.index));
+    fn count_gaps(&self, tip: Option<Point>, history: &History) {
+        let gaps = history.gaps_before(tip.map_or(Index(u64::MAX), |tip| tip.at.index));
         self.update(|health, _| health.gaps = if active(Mutant::GapUnreported) { 0 } else { gaps });
     }
 
