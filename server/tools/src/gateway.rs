@@ -228,23 +228,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_gateway_to_itself_does_not_start() {
-        // The port must be free on all addresses, so it lies below those that Linux gives to outgoing connections.
-        let free = (30_000..32_768)
-            .find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok())
-            .unwrap();
-        let tried = async |listen: &str, endpoint: &str| {
-            let line = format!("start --listen-addr={listen}:{free} --endpoints={endpoint}");
+        // No port is bound twice, because a process that another test forks keeps the socket open until its exec. Linux
+        // gives only higher ports to outgoing connections.
+        let is_free = |port: &u16| std::net::TcpStream::connect(("127.0.0.1", *port)).is_err();
+        let mut ports = (30_000..32_768).filter(is_free);
+        let tried = async |listen: &str, port: u16, endpoint: &str| {
+            let line = format!("start --listen-addr={listen}:{port} --endpoints={endpoint}");
             let flags = parse_line(&line).unwrap();
             super::listen(&flags).await.map(drop).map_err(|error| error.to_string())
         };
-        let own = format!("localhost:{free}");
-        for listen in ["127.0.0.1", "0.0.0.0", ""] {
-            let error = tried(listen, &own).await.unwrap_err();
+        for (listen, port) in ["127.0.0.1", "0.0.0.0", ""].into_iter().zip(&mut ports) {
+            let own = format!("localhost:{port}");
+            let error = tried(listen, port, &own).await.unwrap_err();
             assert!(error.contains(&own), "{error}");
         }
-        assert_eq!(tried("127.0.0.1", "127.0.0.1:1").await, Ok(()));
+        assert_eq!(tried("127.0.0.1", 0, "127.0.0.1:1").await, Ok(()));
         // An address that no host has.
-        assert_eq!(tried("0.0.0.0", &format!("192.0.2.1:{free}")).await, Ok(()));
+        let port = ports.next().unwrap();
+        assert_eq!(tried("0.0.0.0", port, &format!("192.0.2.1:{port}")).await, Ok(()));
     }
 
     #[test]
