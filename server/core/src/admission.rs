@@ -106,7 +106,7 @@ pub(crate) fn owned_id(
         return Err(Rejection::SessionUnknown);
     }
     let Some(actor) = actor.filter(|_| auth.enabled) else { return Ok(id) };
-    // A hash that nobody can steer, or a user could choose an id that meets another one's session.
+    // A user must not be able to steer the hash, or could choose an id that meets another one's session.
     let mut hash = Sha1::new();
     hash.update(id.client.to_be_bytes());
     hash.update(actor.user.as_bytes());

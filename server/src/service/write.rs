@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::grpc::status::status;
 
-/// Has a command admitted and written. `cost_bytes` is what etcd counts against the quota for its request.
+/// Admits and writes a command. etcd counts `cost_bytes` against the quota for its request.
 pub(super) async fn write(
     node: &Node,
     caller: &Caller,

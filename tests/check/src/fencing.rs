@@ -14,7 +14,7 @@ use crate::request::{KeyRange, Relation, Request, Revision, Target};
 use crate::state::{KeyHistory, View};
 use crate::violation::{Kind, Violation};
 
-/// What a client was told when it got a lock or won an election.
+/// The response to a client that got a lock or won an election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acquisition {
     /// The client and the member.

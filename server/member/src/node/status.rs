@@ -169,7 +169,7 @@ impl Monitor {
             checkpoint: self.checkpoints.last().map_or(Index(0), |meta| meta.applied.index),
             revision: view.revision(),
             is_learner: !votes && !awaits_vote,
-            // Tools divide by these, so neither is ever zero. What is in use is part of what is allocated.
+            // Tools divide by these, so neither is ever zero. The allocated bytes include those in use.
             db_size: self.stores.live().size_bytes().unwrap_or(0).max(view.in_use_bytes()).max(1),
             db_size_in_use: view.in_use_bytes().max(1),
             quota_bytes: self.quota_bytes,

@@ -233,7 +233,7 @@ impl Writer {
         Proposal { trace, request_id, actor, work_max, password_at, command }
     }
 
-    /// What the proposal would cost in this View, or why it would be refused.
+    /// The cost of the proposal in this View, or the reason for its rejection.
     async fn foresee(&self, view: &View, proposal: &Arc<Proposal>) -> Result<Cost, RequestError> {
         self.reader.checked(view.recall(proposal))?;
         // A single put or delete passes over its keys once, however many there are.
