@@ -150,7 +150,11 @@ async fn one_turn(
 
 /// Adds a member, starts it and promotes it. Returns when it was started, and when it became a
 /// voter.
-async fn join(cluster: &mut Cluster, leader: &str, seconds_max: u64) -> Result<(Instant, Instant)> {
+pub(crate) async fn join(
+    cluster: &mut Cluster,
+    leader: &str,
+    seconds_max: u64,
+) -> Result<(Instant, Instant)> {
     let mut members = ClusterClient::new(Connection::open(leader).await?);
     let (plan, peer_url) = cluster.another()?;
     let added =

@@ -64,13 +64,13 @@ impl End {
 /// Leases to grant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grants {
-    /// How many.
-    pub(crate) leases: u64,
     /// Number of leases.
-    pub(crate) with_keys: bool,
+    pub(crate) leases: u64,
     /// Whether to attach a key to each.
-    pub(crate) end: End,
+    pub(crate) with_keys: bool,
     /// When they expire.
+    pub(crate) end: End,
+    /// Clients that grant concurrently.
     pub(crate) granters: usize,
 }
 
@@ -164,14 +164,19 @@ impl Deletions {
         Ok(Self { answers, _requests: requests })
     }
 
-    /// Waits for this many deletions; returns the moments of the first and the last.
+    /// Waits for this many deletions; returns the moments of the first and the last. Each key has a lease of its
+    /// own, so each deletion must have a revision of its own.
     pub(crate) async fn wait(mut self, keys: u64, limit: Instant) -> Result<(Instant, Instant)> {
-        let (mut seen, mut first) = (0, None);
+        let (mut seen, mut first, mut revision) = (0, None, 0);
         while seen < keys {
             let answer = tokio::time::timeout_at(limit.into(), self.answers.message()).await;
             let answer = answer.with_context(|| format!("{seen} of {keys} keys are gone"))??;
             let answer = answer.context("the server ended the watch")?;
             ensure!(!answer.canceled, "the server ended the watch: {}", answer.cancel_reason);
+            for deleted in answer.events.iter().filter_map(|event| event.kv.as_ref()) {
+                ensure!(deleted.mod_revision > revision, "two leases end at revision {revision}");
+                revision = deleted.mod_revision;
+            }
             seen += u64::try_from(answer.events.len())?;
             first.get_or_insert_with(Instant::now);
         }

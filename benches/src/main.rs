@@ -13,6 +13,8 @@ mod drive;
 mod encryption;
 mod fan_out;
 mod floor;
+mod go;
+mod greedy;
 mod handshakes;
 mod idle_watches;
 mod join;
@@ -22,6 +24,7 @@ mod lease_memory;
 mod leases;
 mod logins;
 mod machine;
+mod objects;
 mod pace;
 mod process;
 mod quantiles;
@@ -29,8 +32,10 @@ mod ranges;
 mod report;
 mod restart;
 mod run;
+mod sick;
 mod slow_watcher;
 mod snapshot;
+mod steady;
 mod summary;
 mod table;
 mod target;
@@ -92,6 +97,12 @@ enum Command {
     Ceilings(ceilings::CeilingsArguments),
     /// The largest Kubernetes cluster whose writes stay quick.
     Kube(kube::KubeArguments),
+    /// The life of a large store of pods: writes, lists, disk, restart, a new member, compaction.
+    Objects(objects::ObjectsArguments),
+    /// Latency of small writes beside a greedy client, and that client's rate.
+    Greedy(greedy::GreedyArguments),
+    /// Failures and latency of writes while one member has a sick disk or peer port.
+    Sick(sick::SickArguments),
     /// Table of figures for the project's README, from the results in the repository.
     Summary(summary::SummaryArguments),
     /// Answers every request at once; `run` starts it to measure the floor.
@@ -179,6 +190,9 @@ async fn execute(command: Command) -> Result<()> {
         Command::LeaseMemory(arguments) => Box::pin(lease_memory::run(arguments)).await,
         Command::Ceilings(arguments) => Box::pin(ceilings::run(arguments)).await,
         Command::Kube(arguments) => Box::pin(kube::run(arguments)).await,
+        Command::Objects(arguments) => Box::pin(objects::run(arguments)).await,
+        Command::Greedy(arguments) => Box::pin(greedy::run(arguments)).await,
+        Command::Sick(arguments) => Box::pin(sick::run(arguments)).await,
         Command::Summary(arguments) => summary::summarize(&arguments),
         Command::FloorServer { listen, value_bytes } => {
             floor::serve(listen, value_bytes).await.context("the floor server")

@@ -80,6 +80,10 @@ fn cells<Row: Measurement>(
     let mut text = format!(" {middle:.*} |", column.digits);
     if column.compared {
         let pairs = ratios(rows, first, target, column.figure);
+        if pairs.is_empty() {
+            // The figure is zero in every round, so it has no ratio.
+            return text + " |";
+        }
         let low = pairs.iter().copied().fold(f64::INFINITY, f64::min);
         let high = pairs.iter().copied().fold(0.0, f64::max);
         let _fits = write!(text, " {:.2} ({low:.2}–{high:.2}) |", median(pairs));

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::Common;
 use crate::report::{Measurement, Report, say};
-use crate::target::{Cluster, Target};
+use crate::target::{Cluster, Fit, Target};
 
 impl Common {
     /// Measures every target in every round, prints a line after each, and writes the report.
@@ -19,17 +19,41 @@ impl Common {
         line: impl Fn(&Row) -> String,
         table: impl Fn(&[Row]) -> String,
     ) -> Result<()> {
-        ensure!(!self.targets.is_empty(), "there is nothing to measure; give --target");
+        let turn = async |report: &mut Report<Row>, (): (), target: &Target, round: usize| {
+            turn(report, target, round).await
+        };
+        self.cases_in_turns(command, &[()], rounds, turn, line, table).await
+    }
+
+    /// The same for each of several cases, with one report for all.
+    pub(crate) async fn cases_in_turns<Case: Copy, Row: Measurement + Serialize>(
+        &self,
+        command: &'static str,
+        cases: &[Case],
+        rounds: usize,
+        turn: impl AsyncFn(&mut Report<Row>, Case, &Target, usize) -> Result<Row>,
+        line: impl Fn(&Row) -> String,
+        table: impl Fn(&[Row]) -> String,
+    ) -> Result<()> {
+        self.ensure_targets()?;
         let mut report = Report::new(command);
-        for round in 1..=rounds {
-            for target in &self.targets {
-                let row = turn(&mut report, target, round).await;
-                let row = row.with_context(|| format!("target {}", target.name))?;
-                say(&format!("{:8} round {round}  {}", row.target(), line(&row)));
-                report.rows.push(row);
+        for &case in cases {
+            for round in 1..=rounds {
+                for target in &self.targets {
+                    let row = turn(&mut report, case, target, round).await;
+                    let row = row.with_context(|| format!("target {}", target.name))?;
+                    say(&format!("{:8} round {round}  {}", row.target(), line(&row)));
+                    report.rows.push(row);
+                }
             }
         }
         report.publish(&self.results, &table(&report.rows))
+    }
+
+    /// Fails if the command line names no target.
+    pub(crate) fn ensure_targets(&self) -> Result<()> {
+        ensure!(!self.targets.is_empty(), "there is nothing to measure; give --target");
+        Ok(())
     }
 
     /// Starts a new cluster of a target, and notes the target in the report. These flags come after
@@ -40,10 +64,21 @@ impl Common {
         target: &Target,
         more_flags: &[&str],
     ) -> Result<Cluster> {
+        self.start_fitted(report, target, more_flags, &mut |_, _| Ok(())).await
+    }
+
+    /// The same, and `fit` may change the plan of each member.
+    pub(crate) async fn start_fitted<Row: Serialize>(
+        &self,
+        report: &mut Report<Row>,
+        target: &Target,
+        more_flags: &[&str],
+        fit: &mut Fit<'_>,
+    ) -> Result<Cluster> {
         let more = more_flags.iter().map(|flag| (*flag).to_owned());
         let flags: Vec<String> = self.server_flags.iter().cloned().chain(more).collect();
         let (apart, folder) = (Duration::from_millis(self.apart), self.disk_folder()?);
-        let cluster = Cluster::start(target, self.members, apart, &folder, &flags).await?;
+        let cluster = Cluster::start(target, self.members, apart, &folder, &flags, fit).await?;
         report.note_target(target, cluster.version().await?);
         Ok(cluster)
     }

@@ -95,6 +95,16 @@ impl Failure {
         Self { detail: limit.map(advice).or(failure.detail), ..failure }
     }
 
+    /// Names the status of an error about a message's size, as etcdctl does.
+    pub(crate) fn with_status(mut self) -> Self {
+        let about_size =
+            ["grpc: received message larger than max", "trying to send message larger than max"];
+        if about_size.iter().any(|begin| self.text.starts_with(begin)) {
+            self.text.insert_str(0, "rpc error: code = ResourceExhausted desc = ");
+        }
+        self
+    }
+
     /// Adds context before the error text.
     pub(crate) fn within(mut self, what: &str) -> Self {
         self.text = format!("{what} ({})", self.text);
@@ -138,6 +148,10 @@ impl fmt::Display for Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let failure = match error {
+            Error::Unavailable { last } if last.ends_with(BUSY.text()) => {
+                let detail = "the request was refused until the timeout, because of the load or a rate limit";
+                Self { detail: Some(detail.to_owned()), ..Self::error(BUSY.to_string()) }
+            }
             // The text is etcdctl's for a cluster that does not answer, because scripts look for it.
             Error::Unavailable { last } => Self {
                 detail: Some(format!(
@@ -174,10 +188,16 @@ impl From<Error> for Failure {
 
 /// The value of `--max-request-bytes`, from the text `grpc: received message larger than max (SIZE vs. LIMIT)`.
 fn limit_in(text: &str) -> Option<u64> {
-    let (_, limit) =
-        text.strip_suffix(')')?.rsplit_once("larger than max (")?.1.split_once(" vs. ")?;
+    let (_, limit) = text
+        .strip_suffix(')')?
+        .rsplit_once("received message larger than max (")?
+        .1
+        .split_once(" vs. ")?;
     limit.parse::<u64>().ok()?.checked_sub(GRPC_BYTES_MORE)
 }
+
+/// The refusal that the client retries until its timeout, although the members respond.
+const BUSY: EtcdError = EtcdError::RequestTooManyRequests;
 
 /// The advice for a cluster whose members answer, but cannot agree.
 const NO_LEADER: &str = "; more than half of the voting members must run and reach each other: \
@@ -202,8 +222,9 @@ fn cure(refusal: EtcdError) -> Option<&'static str> {
         }
         EtcdError::UserEmpty => "this cluster demands a login: name the user with --user",
         EtcdError::NoSpace => {
-            "the database has reached its quota: delete keys, free space with `kvctl compaction` and \
-             `kvctl defrag --cluster`, and then run `kvctl alarm disarm`"
+            "`kvctl quota list` shows whether the quota of a prefix or a user is full, and `kvctl alarm list` whether \
+             the whole database is: delete keys and run `kvctl compaction`; after an alarm, also run \
+             `kvctl defrag --cluster` and `kvctl alarm disarm`"
         }
         EtcdError::Corrupt => "the data of a member differs: `kvctl alarm list` names it",
         EtcdError::TooManyOps => "split the transaction, or raise --max-txn-ops on every member",

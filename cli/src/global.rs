@@ -7,13 +7,22 @@ use clap::{ArgAction, Args};
 use kvd_client::{Client, Code, Credentials, Error, Options};
 use kvd_config::{parse_bool, parse_duration};
 
-use crate::compat::cobra;
 use crate::compat::name::Name;
+use crate::compat::values;
 use crate::connect::context::{Context, Contexts, Store};
 use crate::connect::encryption::{Encryption, EncryptionArgs};
-use crate::connect::{diagnosis, password};
+use crate::connect::{address, debug, diagnosis, password};
 use crate::failure::Failure;
 use crate::output::{Format, Printer, terminal};
+
+/// The longest timeout, so that adding it to a time cannot overflow.
+const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Go's gRPC pings at most this often, whatever `--keepalive-time` says.
+const GO_KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+
+/// Go's gRPC uses this if `--keepalive-timeout` is zero.
+const GO_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Command-line arguments.
 #[derive(Args, Debug, Default)]
@@ -38,18 +47,30 @@ pub(crate) struct GlobalArgs {
         default_missing_value = "true", hide_possible_values = true
     )]
     hex: Option<bool>,
-    /// Timeout for connecting [default: 2s]
+    /// Timeout for connecting; 0 means none [default: 2s]
     #[arg(long, global = true, value_name = "DURATION")]
     dial_timeout: Option<String>,
     /// Timeout for the command [default: 5s]
     #[arg(long, global = true, value_name = "DURATION")]
     command_timeout: Option<String>,
-    /// Interval between keepalive pings [default: 6s]
+    /// Interval between keepalive pings; 0 means no pings [default: 6s]
     #[arg(long, global = true, value_name = "DURATION")]
     keepalive_time: Option<String>,
     /// Timeout for the response to a keepalive ping [default: 6s]
     #[arg(long, global = true, value_name = "DURATION")]
     keepalive_timeout: Option<String>,
+    /// Size of the largest request to send; 0 leaves the limit to the member
+    #[arg(long, global = true, value_name = "BYTES")]
+    max_request_bytes: Option<i64>,
+    /// Size of the largest response to accept; 0 means 2 GiB
+    #[arg(long, global = true, value_name = "BYTES")]
+    max_recv_bytes: Option<i64>,
+    /// Print the settings for the connection and each attempt of a call on stderr, without passwords and tokens
+    #[arg(
+        long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", hide_possible_values = true
+    )]
+    debug: Option<bool>,
     /// User to log in as; the password is asked for if it is not given
     #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
@@ -110,11 +131,74 @@ impl GlobalArgs {
             ("command-timeout", self.command_timeout.clone()),
             ("keepalive-time", self.keepalive_time.clone()),
             ("keepalive-timeout", self.keepalive_timeout.clone()),
+            ("max-request-bytes", self.max_request_bytes.map(|bytes| bytes.to_string())),
+            ("max-recv-bytes", self.max_recv_bytes.map(|bytes| bytes.to_string())),
             ("user", self.user.clone()),
             ("password", self.password.clone()),
             ("auth-jwt-token", self.auth_jwt_token.clone()),
         ];
         own.into_iter().chain(self.encryption.settings())
+    }
+
+    /// The client's options with the timeouts and the limits on messages. `set` looks up variables and the context.
+    fn limited(
+        &self,
+        mut options: Options,
+        called: Name,
+        set: impl Fn(&str) -> Option<String>,
+    ) -> Result<Options, Failure> {
+        let duration = |flag: &Option<String>, name| match flag {
+            Some(text) => bounded(text).map(Some),
+            None => parsed(set(name), called, bounded),
+        };
+        let or_never = |time: Duration| if time.is_zero() { DURATION_MAX } else { time };
+        if let Some(timeout) = duration(&self.dial_timeout, "DIAL_TIMEOUT")? {
+            options.connect_timeout = or_never(timeout);
+        }
+        // Many commands of etcdctl ignore this flag, so they work with a value that leaves no time.
+        let timeout = duration(&self.command_timeout, "COMMAND_TIMEOUT")?;
+        if let Some(timeout) = timeout.filter(|it| !(it.is_zero() && called.is_etcds())) {
+            options.request_timeout = timeout;
+        }
+        if let Some(interval) = duration(&self.keepalive_time, "KEEPALIVE_TIME")? {
+            // Scripts for etcdctl name intervals for which etcd would close the connection.
+            let least = if called.is_etcds() { GO_KEEPALIVE_TIME_MIN } else { Duration::ZERO };
+            options.keep_alive_interval = or_never(interval).max(least);
+        }
+        if let Some(timeout) = duration(&self.keepalive_timeout, "KEEPALIVE_TIMEOUT")? {
+            options.keep_alive_timeout =
+                if timeout.is_zero() { GO_KEEPALIVE_TIMEOUT } else { timeout };
+        }
+        let integer =
+            |text: &str| values::integer(text).map_err(|it| Failure::error(it.to_string()));
+        let bytes = |flag: Option<i64>, name| {
+            let given = if flag.is_some() { flag } else { parsed(set(name), called, integer)? };
+            Ok::<_, Failure>(given.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0))
+        };
+        let sent = bytes(self.max_request_bytes, "MAX_REQUEST_BYTES")?;
+        let received = bytes(self.max_recv_bytes, "MAX_RECV_BYTES")?;
+        if let Some((sent, received)) =
+            sent.zip(received).filter(|(sent, received)| sent > received)
+        {
+            return Err(Failure::bad_connection(format!(
+                "gRPC message recv limit ({received} bytes) must be greater than send limit ({sent} bytes)"
+            )));
+        }
+        options.request_bytes_max = sent.unwrap_or(options.request_bytes_max);
+        options.response_bytes_max = received.unwrap_or(options.response_bytes_max);
+        Ok(options)
+    }
+}
+
+/// Parses the value of a variable. etcdctl ignores an invalid one.
+fn parsed<T>(
+    value: Option<String>,
+    called: Name,
+    parse: impl Fn(&str) -> Result<T, Failure>,
+) -> Result<Option<T>, Failure> {
+    match value.map(|text| parse(&text)).transpose() {
+        Err(_) if called.is_etcds() => Ok(None),
+        parsed => parsed,
     }
 }
 
@@ -125,34 +209,22 @@ impl Global {
         env: impl Fn(&str) -> Option<String>,
         context: &Context,
     ) -> Result<Self, Failure> {
-        let variable =
-            |flag: &str| env(&format!("KVCTL_{flag}")).or_else(|| env(&format!("ETCDCTL_{flag}")));
-        let set = |flag: &str| variable(flag).or_else(|| context.variable(flag));
-        let endpoints = if args.endpoints.is_empty() {
-            vec![set("ENDPOINTS").unwrap_or_else(|| "127.0.0.1:2379".to_owned())]
-        } else {
-            args.endpoints
+        let variable = |flag: &str| {
+            // etcdctl takes an empty variable for a missing one, and has no `-o`.
+            let is_read = flag != "OUTPUT" || !called.is_etcds();
+            let etcds = env(&format!("ETCDCTL_{flag}")).filter(|it| is_read && !it.is_empty());
+            env(&format!("KVCTL_{flag}")).or(etcds)
         };
-        let endpoints = endpoints.iter().flat_map(|list| list.split(','));
-        let options = Options::new(endpoints.map(str::trim));
-        let encryption = Encryption::resolve(args.encryption, set)?;
+        let set = |flag: &str| variable(flag).or_else(|| context.variable(flag));
+        let endpoints = match args.endpoints.is_empty() {
+            true => set("ENDPOINTS").unwrap_or_else(|| "127.0.0.1:2379".to_owned()),
+            false => args.endpoints.join(","),
+        };
+        let options = args.limited(Options::new(address::list(&endpoints)), called, set)?;
+        let mut encryption = Encryption::resolve(args.encryption, set)?;
+        // Since 3.6, etcdctl takes this flag as a request for TLS.
+        encryption.is_default |= called.is_etcds() && encryption.settings.skips_verification;
         let mut options = encryption.apply(options);
-        let durations = [
-            (args.dial_timeout, "DIAL_TIMEOUT", &mut options.connect_timeout),
-            (args.command_timeout, "COMMAND_TIMEOUT", &mut options.request_timeout),
-            (args.keepalive_time, "KEEPALIVE_TIME", &mut options.keep_alive_interval),
-            (args.keepalive_timeout, "KEEPALIVE_TIMEOUT", &mut options.keep_alive_timeout),
-        ];
-        for (flag, name, option) in durations {
-            let is_typed = flag.is_some();
-            if let Some(text) = flag.or_else(|| set(name)) {
-                *option =
-                    bounded(&text).map_err(|failure| match is_typed && called.is_etcds() {
-                        true => Failure::error(cobra::of_duration(name, &text, failure.text)),
-                        false => failure,
-                    })?;
-            }
-        }
         let given = |flag: Option<String>, name: &str| {
             flag.or_else(|| variable(name)).filter(|value| !value.is_empty())
         };
@@ -178,8 +250,13 @@ impl Global {
                 (None, name) => name.map_or(Ok(Format::Simple), |name| Format::parse(&name))?,
             },
         };
-        let hex = args.hex.or_else(|| set("HEX").and_then(|value| parse_bool(&value)));
-        let printer = Printer::new(called, format, hex.unwrap_or(false));
+        let is = |flag: Option<bool>, name| {
+            flag.or_else(|| set(name).and_then(|value| parse_bool(&value))).unwrap_or(false)
+        };
+        let printer = Printer::new(called, format, is(args.hex, "HEX"));
+        if is(args.debug, "DEBUG") {
+            debug::start(&options, &encryption);
+        }
         Ok(Self {
             options,
             encryption,
@@ -188,6 +265,29 @@ impl Global {
             dry_run: args.dry_run,
             member: args.only_member,
         })
+    }
+
+    /// Resolves only the flags for the output. etcd's tools read no variable in their commands for files.
+    pub(crate) fn for_files(
+        args: GlobalArgs,
+        called: Name,
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, Failure> {
+        let GlobalArgs { only_member, write_out, own_format, hex, dry_run, .. } = args;
+        let args = GlobalArgs {
+            only_member,
+            write_out,
+            own_format,
+            hex,
+            dry_run,
+            ..GlobalArgs::default()
+        };
+        let of_output = |name: &str| match name.split_once('_')? {
+            ("ETCDCTL", _) if called.is_etcds() => None,
+            (_, "OUTPUT" | "WRITE_OUT" | "HEX") => env(name),
+            _ => None,
+        };
+        Self::resolve(args, called, of_output, &Context::default())
     }
 
     /// Looks up the endpoints, if they are in DNS or if a member is named.
@@ -263,7 +363,13 @@ impl Global {
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        Ok(Client::lazy(self.options.clone())?)
+        let mut options = self.options.clone();
+        let is_valid = |endpoint: &String| self.encryption.url(endpoint).is_some();
+        // etcdctl takes a malformed endpoint for one that does not answer, and uses the others.
+        if self.called.is_etcds() && options.endpoints.iter().any(is_valid) {
+            options.endpoints.retain(is_valid);
+        }
+        Ok(Client::lazy(options)?)
     }
 
     /// A client whose writes are executed once, however often they must be sent. Only kvd's servers support this.
@@ -294,9 +400,8 @@ pub(crate) fn credentials(
     Ok(Some(Credentials::Password { user, password }))
 }
 
-/// Parses a duration and limits it to a day, so that adding it to a time cannot overflow.
+/// Parses a duration, and limits it to [`DURATION_MAX`].
 pub(crate) fn bounded(text: &str) -> Result<Duration, Failure> {
-    const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
     let invalid = || Failure::error(format!("time: invalid duration {text:?}"));
     let parsed = parse_duration(text).ok_or_else(invalid)?;
     Ok(parsed.min(DURATION_MAX))

@@ -43,7 +43,7 @@ use crate::output::{Outcome, progress};
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let called = arguments.first().map_or(Name::Kvctl, |program| Name::of(program));
-    let outcome = program::run(called, arguments);
+    let outcome = program::run(called, &arguments);
     let outcome = outcome.unwrap_or_else(|failure| Outcome::failed(Vec::new(), failure));
     let written = output::offer(called, &outcome.stdout);
     outcome.stderr.iter().for_each(|line| progress::note(line));

@@ -7,7 +7,7 @@ mod reference;
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{Command, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 
 use crate::command::{Entry, Family, Invocation};
 use crate::compat::name::Name;
@@ -30,6 +30,8 @@ const FAMILIES: &[Family] = &[
 
 /// Command-line client for kvd and etcd.
 ///
+/// Flags may stand before or after the command. If a flag is repeated, the last value counts; --endpoints collects all.
+///
 /// Commands may be abbreviated as long as they are unambiguous. Those that destroy something accept only etcdctl's
 /// abbreviations.
 #[derive(Parser)]
@@ -40,27 +42,27 @@ struct CommandLine {
 }
 
 /// Runs the command that the arguments name.
-pub(crate) fn run(called: Name, mut arguments: Vec<OsString>) -> Result<Outcome, Failure> {
-    abbreviations::complete_help(&mut arguments);
-    if called == Name::Kvctl
-        && arguments.get(1).is_some_and(|first| first == "-V" || first == "--version")
-    {
+pub(crate) fn run(called: Name, arguments: &[OsString]) -> Result<Outcome, Failure> {
+    let (program, words) = arguments.split_at(arguments.len().min(1));
+    if called == Name::Kvctl && words.first().is_some_and(|it| it == "-V" || it == "--version") {
         return Ok(Outcome::printed(setup::version::text(called)));
     }
-    let matches = match syntax(called).try_get_matches_from_mut(&arguments) {
+    let mut parser = syntax(called);
+    let words = cobra::arrange(&parser, called, words);
+    let words = words.map_err(|mistake| Failure::error(mistake.to_string()))?;
+    let matches = match parser.try_get_matches_from_mut(program.iter().chain(&words)) {
         Ok(matches) => matches,
+        Err(error) if is_help(&error) => return Ok(Outcome::printed(error.to_string())),
         Err(error) => {
-            let error = abbreviations::suggest_harmless(error, &syntax(called));
-            return refuse(&error, &arguments, called);
+            return Err(Failure::from_syntax(&abbreviations::suggest_harmless(error, &parser)));
         }
     };
     let (name, of_command) = matches.subcommand().expect("the parser requires a command");
-    let entry = entries().find(|entry| entry.name == name && called.has(name));
-    let entry =
-        entry.ok_or_else(|| cobra::unknown_command(name, called)).map_err(Failure::error)?;
+    let entry = entries().find(|entry| entry.name == name).expect("the parser has only entries");
     let line = CommandLine::from_arg_matches(&matches);
     let flags = line.map_err(|error| Failure::from_syntax(&error))?.global;
-    (entry.start)(of_command, Invocation { called, flags, syntax })
+    let outcome = (entry.start)(of_command, Invocation { called, flags, syntax });
+    if called.is_etcds() { outcome.map_err(Failure::with_status) } else { outcome }
 }
 
 fn entries() -> impl Iterator<Item = &'static Entry> {
@@ -73,8 +75,12 @@ pub(crate) fn syntax(called: Name) -> Command {
     let mut syntax = CommandLine::command().subcommands(commands);
     if called == Name::Etcdutl {
         syntax = syntax.mut_subcommand("migrate", |kvctls| transfer::migrate::of_etcdutl(&kvctls));
+        // Only `migrate` takes a lock. It declares the flag itself, with the same id.
+        let timeout = Arg::new("timeout").long("timeout").value_name("DURATION");
+        syntax = syntax.arg(timeout.global(true).hide(true));
     }
-    let syntax = abbreviations::accept(switches::take_values(syntax)).mut_subcommands(|command| {
+    let syntax = abbreviations::accept(switches::take_values(syntax), called);
+    let syntax = syntax.mut_subcommands(|command| {
         let is_hidden = command.is_hide_set() || !called.has(command.get_name());
         command.hide(is_hidden)
     });
@@ -104,27 +110,6 @@ fn help_template(syntax: &Command) -> String {
 fn shown<'a>(family: &'a Family, syntax: &'a Command) -> impl Iterator<Item = &'a Command> {
     let commands = family.commands.iter().filter_map(|entry| syntax.find_subcommand(entry.name));
     commands.filter(|command| !command.is_hide_set())
-}
-
-/// Answers a command line that asks for help, or is wrong.
-fn refuse(error: &clap::Error, arguments: &[OsString], called: Name) -> Result<Outcome, Failure> {
-    if is_help(error) {
-        return match cobra::stranger(arguments, called, &syntax(called)) {
-            Some(command) => Err(Failure::error(cobra::unknown_command(&command, called))),
-            None => Ok(Outcome::printed(error.to_string())),
-        };
-    }
-    if called == Name::Kvctl {
-        return Err(Failure::from_syntax(error));
-    }
-    if let Some(end) = cobra::family(error, arguments, &syntax(called))
-        && let Err(help) = syntax(called).try_get_matches_from_mut(&arguments[..end])
-        && is_help(&help)
-    {
-        return Ok(Outcome::printed(help.to_string()));
-    }
-    Err(cobra::explain(error, arguments, called)
-        .map_or_else(|| Failure::from_syntax(error), Failure::error))
 }
 
 /// A command family without a subcommand prints its help, which is not a failure.

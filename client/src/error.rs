@@ -133,10 +133,20 @@ pub(crate) fn is_worth_reading_again(status: &Status) -> bool {
 
 /// Converts a status into the refusal that it stands for.
 pub(crate) fn refusal(status: &Status) -> Error {
+    if let Some(text) = oversized(status) {
+        return Error::Refused { code: Code::ResourceExhausted, text };
+    }
     EtcdError::from_text(status.message()).map_or_else(
         || Error::Refused { code: status.code(), text: status.message().to_owned() },
         Error::Etcd,
     )
+}
+
+/// The error of etcd's client for a response above the client's limit, if that is what tonic reports.
+pub(crate) fn oversized(status: &Status) -> Option<String> {
+    let sizes = status.message().strip_prefix("Error, decoded message length too large: found ")?;
+    let (bytes, bytes_max) = sizes.strip_suffix(" bytes")?.split_once(" bytes, the limit is: ")?;
+    Some(format!("grpc: received message larger than max ({bytes} vs. {bytes_max})"))
 }
 
 /// Converts the status of a broken stream. A broken stream can be opened elsewhere; a refusal would be repeated.
@@ -151,6 +161,10 @@ pub(crate) fn stream_error(status: &Status) -> Error {
 /// A status as one sentence, with its first cause: "…: connection refused (os error 111)".
 pub(crate) fn describe(status: &Status) -> String {
     let message = status.message();
+    let told = status.metadata().get(kvd_proto::unready::CAUSE).and_then(|it| it.to_str().ok());
+    if let Some(cause) = told {
+        return format!("{message}: {cause}");
+    }
     match causes(status).last().map(ToString::to_string) {
         Some(cause) if !message.contains(&cause) => format!("{message}: {cause}"),
         _ => message.to_owned(),
@@ -201,6 +215,14 @@ mod tests {
     fn a_failed_connection_proves_that_nothing_happened() {
         let refused = tonic::ConnectError("connection refused".into());
         assert_eq!(judge(&Status::from_error(Box::new(refused))), Verdict::NotDone);
+    }
+
+    #[test]
+    fn a_sick_members_refusal_is_safe_to_repeat_and_names_its_cause() {
+        let mut refusal = Status::unavailable(kvd_proto::proxy::NOT_SENT);
+        refusal.metadata_mut().insert(kvd_proto::unready::CAUSE, "stalled".parse().unwrap());
+        assert_eq!(judge(&refusal), Verdict::NotDone);
+        assert_eq!(describe(&refusal), "there is no connection available: stalled");
     }
 
     #[test]

@@ -67,6 +67,7 @@ pub use kvd_proto as proto;
 /// The gRPC status codes in [`Error::Refused`].
 pub use tonic::Code;
 
+pub use crate::balance::endpoint_url;
 pub use crate::cache::{Cache, Change};
 pub use crate::client::Client;
 pub use crate::error::Error;

@@ -7,6 +7,9 @@ use std::time::Duration;
 #[cfg(feature = "tls")]
 use crate::tls::Tls;
 
+/// Size of the largest message, in bytes; etcd's server has the same limit.
+const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+
 /// How to reach a cluster. Start with [`Options::new`], then change the defaults as needed.
 ///
 /// ```
@@ -23,7 +26,8 @@ use crate::tls::Tls;
 #[non_exhaustive]
 pub struct Options {
     /// `host:port`, `http://host:port`, `https://host:port` or `unix:///path`, one for each member that the client may
-    /// use. Behind a proxy, `https://host:port/m/NAME` is the member with that name.
+    /// use. Behind a proxy, `https://host:port/m/NAME` is the member with that name. As in etcd's client, `:port`
+    /// means this machine, `unix:path` and `unixs:path` need no slashes, and other parts of a URL are ignored.
     pub endpoints: Vec<String>,
     /// Encryption of connections. Endpoints without a scheme are encrypted if this is set.
     #[cfg(feature = "tls")]
@@ -54,6 +58,10 @@ pub struct Options {
     pub keep_alive_interval: Duration,
     /// If a ping is not answered within this time, the connection is closed.
     pub keep_alive_timeout: Duration,
+    /// Size of the largest request of a call, in bytes. A larger one is refused without being sent.
+    pub request_bytes_max: usize,
+    /// Size of the largest response, in bytes. After a larger one, a read is refused, and a write's outcome is unknown.
+    pub response_bytes_max: usize,
 }
 
 impl Options {
@@ -77,6 +85,8 @@ impl Options {
             silence_timeout: Duration::from_millis(400),
             keep_alive_interval: Duration::from_secs(6),
             keep_alive_timeout: Duration::from_secs(6),
+            request_bytes_max: MESSAGE_BYTES_MAX,
+            response_bytes_max: MESSAGE_BYTES_MAX,
         }
     }
 

@@ -60,6 +60,7 @@ pub use tonic_prost::{ProstCodec, ProstDecoder};
 pub use grpc::health::v1 as health;
 pub use kvd::members::v1 as members;
 pub use kvd::peer::v1 as peer;
+pub use kvd::quota::v1 as quota;
 pub use kvd::v1 as session;
 
 // Generated code refers to types of other packages with one `super` for each part of the package name, so the modules
@@ -90,6 +91,12 @@ mod kvd {
             v1 = "kvd.peer.v1"
         }
     }
+    pub(crate) mod quota {
+        wire! {
+            /// Quotas of prefixes and users (`kvd/quota.proto`).
+            v1 = "kvd.quota.v1"
+        }
+    }
 }
 
 /// How clients, proxies that end the encryption, and members understand each other.
@@ -102,4 +109,18 @@ pub mod proxy {
     pub const CLIENT_NAME: &str = "kvd-client-name-bin";
     /// The error of a proxy that sent a request to no member. etcd's client for Go also repeats writes after it.
     pub const NOT_SENT: &str = "there is no connection available";
+}
+
+/// How a member tells clients that they should use another one.
+pub mod unready {
+    /// Begins a line in the `errors` of its status; the cause follows.
+    pub const PREFIX: &str = "kvd: not ready: ";
+    /// Metadata with the cause, for responses whose text is fixed.
+    pub const CAUSE: &str = "kvd-cause";
+
+    /// The cause, if this status says that its member is not ready.
+    #[must_use]
+    pub fn cause(status: &crate::etcdserverpb::StatusResponse) -> Option<&str> {
+        status.errors.iter().find_map(|error| error.strip_prefix(PREFIX))
+    }
 }

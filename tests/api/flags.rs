@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram, UnixStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -152,6 +153,23 @@ fn systemd_is_told_through_a_socket_and_clients_ask_through_another() -> anyhow:
     ensure!(answer.contains("\"health\":\"true\""), "{answer}");
     member.tell(Signal::TERM)?;
     while told()? != "STOPPING=1" {}
+    Ok(())
+}
+
+#[test]
+fn readiness_reaches_an_abstract_socket() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let name = folder.path().display().to_string();
+    let notified = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+    notified.set_read_timeout(Some(TIMEOUT))?;
+    let mut command = alone(folder.path(), &programs::kvd()?)?;
+    command
+        .args(["--listen-client-urls=unix://clients", "--advertise-client-urls=unix://clients"])
+        .env("NOTIFY_SOCKET", format!("@{name}"));
+    let _member = Process(command.spawn()?);
+    let mut buffer = [0; 256];
+    let length = notified.recv(&mut buffer)?;
+    ensure!(&buffer[..length] == b"READY=1\n", "{:?}", String::from_utf8_lossy(&buffer[..length]));
     Ok(())
 }
 

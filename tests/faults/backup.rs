@@ -7,6 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
+use futures_util::FutureExt as _;
 use kvd_client::proto::etcdserverpb::{MemberAddRequest, RangeRequest};
 use kvd_client::{Error, EtcdError};
 use kvd_kit::cluster::{Cluster, Place, Program};
@@ -220,7 +221,7 @@ impl Drop for Killed {
 }
 
 /// A learner sends its state too. A member sends at most two snapshots at a time, because each keeps old data from
-/// being removed.
+/// being removed. Further clients wait in an open stream, up to a limit.
 #[test]
 fn a_member_sends_two_snapshots_at_a_time() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
@@ -246,12 +247,21 @@ fn a_member_sends_two_snapshots_at_a_time() -> anyhow::Result<()> {
             snapshot.next().await?.context("a first piece")?;
             open.push(snapshot);
         }
-        let third = client.snapshot(&endpoint).await;
-        let refused = third.err().map(|error| error.to_string()).unwrap_or_default();
-        ensure!(refused.contains("two snapshots are being taken"), "{refused:?}");
+        let mut third = client.snapshot(&endpoint).await?;
+        for _ in 1..64 {
+            open.push(client.snapshot(&endpoint).await?);
+        }
+        let excess = client.snapshot(&endpoint).await;
+        let refused = excess.err().map(|error| error.to_string()).unwrap_or_default();
+        ensure!(refused.contains("too many clients wait for a snapshot"), "{refused:?}");
+        ensure!(third.next().now_or_never().is_none(), "three are sent at a time");
         drop(open);
-        let is_free = async || Ok(client.snapshot(&endpoint).await.is_ok());
-        wait::until_async("the member notices that two clients left", is_free).await
+        let mut last_bytes = 0;
+        while let Some(piece) = third.next().await? {
+            last_bytes = piece.blob.len();
+        }
+        ensure!(last_bytes == 32, "the snapshot lacks its hash");
+        Ok(())
     })
 }
 

@@ -109,12 +109,15 @@ fn ranges_that_are_sent_in_pieces_need_no_memory_of_their_size() -> anyhow::Resu
         ("KV/RangeStream", prefix("key"), 3_000_000),
         ("KV/Range", sorted(SortTarget::Mod, 0), 3_000_000),
         ("KV/Range", sorted(SortTarget::Value, 10), 100_000),
+        ("KV/RangeStream", sorted(SortTarget::Mod, 0), 3_000_000),
     ] {
         let answer = ask(&caller, url, &Call::new(method, &request))?;
         ensure!(answer.as_ref().is_ok_and(|bytes| *bytes > bytes_min), "{request:?}: {answer:?}");
     }
-    let by_value = Call::new("KV/Range", &sorted(SortTarget::Value, 0));
-    ensure_refused(ask(&caller, url, &by_value)?, "--max-response-bytes")?;
+    for method in ["KV/Range", "KV/RangeStream"] {
+        let by_value = Call::new(method, &sorted(SortTarget::Value, 0));
+        ensure_refused(ask(&caller, url, &by_value)?, "--max-response-bytes")?;
+    }
     let json = http::ask(url, "POST", "/v3/kv/range", r#"{"key":"a2V5","range_end":"a2V6"}"#)?.body;
     let json: serde_json::Value = serde_json::from_str(&json)?;
     ensure!(json["kvs"].as_array().map(Vec::len) == Some(300) && json["count"] == "300");

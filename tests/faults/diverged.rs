@@ -43,12 +43,21 @@ const WRITES_MAX: usize = 4 * 1024;
 
 /// A cluster in which one former follower has a wrong value under `k`, or will have when it is started.
 fn forged(count: usize) -> anyhow::Result<(Cluster, usize)> {
-    let mut cluster = Cluster::start(&Program::kvd()?, count, &steady())?;
-    let caller = Caller::new(&cluster.endpoints())?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, count, &steady())?;
     // The leader writes the cluster version in the background; that entry must not take the forged put's index.
     wait::until("the cluster has a version", || {
         Ok(!http::ask(&cluster.endpoints()[0], "GET", "/version", "")?.body.contains("not_decided"))
     })?;
+    // Nor must a new leader's first entry. Of two members, the leader has no quorum while the other one restarts.
+    let victim = wait::some("one leader stays throughout", || kill_after_put(&mut cluster))?;
+    forge(cluster.members()[victim].data_dir())?;
+    Ok((cluster, victim))
+}
+
+/// Kills a follower whose checkpoint is followed by one put in its log, and returns it; `None` if the leader has changed.
+fn kill_after_put(cluster: &mut Cluster) -> anyhow::Result<Option<usize>> {
+    let (caller, count) = (Caller::new(&cluster.endpoints())?, cluster.members().len());
+    let term = caller.status(&cluster.endpoints()[caller.leader()?])?.raft_term;
     caller.put("k", "before")?;
     let leader = caller.leader()?;
     let victim = (leader + 1) % count;
@@ -63,9 +72,11 @@ fn forged(count: usize) -> anyhow::Result<(Cluster, usize)> {
     bystanders.iter().try_for_each(|at| cluster.members()[*at].resume())?;
     let reply = caller.raw_get(&cluster.endpoints()[victim], "k", false)?;
     ensure!(reply.kvs[0].value == "right", "the victim did not follow: {reply:?}");
+    if caller.status(&cluster.endpoints()[victim])?.raft_term != term {
+        return Ok(None);
+    }
     cluster.member(victim).kill()?;
-    forge(cluster.members()[victim].data_dir())?;
-    Ok((cluster, victim))
+    Ok(Some(victim))
 }
 
 /// Writes a checkpoint with another put than the log's, at the same index.
@@ -82,6 +93,7 @@ fn forge(data_dir: &Path) -> anyhow::Result<()> {
         prev_kv: false,
         ignore_value: false,
         ignore_lease: false,
+        compressed: None,
     };
     let proposal = Some(encode_proposal(&Proposal::internal(Command::Put(put))));
     let applied = state.apply(&Entry { log_id, proposal, membership: None }, false)?;

@@ -11,6 +11,7 @@ use kvd_kit::wait;
 use kvd_tests::fault::bulk::fill;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::short_log;
+use kvd_tests::values::noise;
 
 use crate::start::damage_states;
 
@@ -24,7 +25,7 @@ fn two_broken_states_of_three_heal_without_a_leader() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Program::kvd()?, 3, &short_log())?;
     let caller = Caller::new(&cluster.endpoints())?;
     for number in 0..50 {
-        caller.put(&format!("k{number}"), vec![b'v'; 5_000])?;
+        caller.put(&format!("k{number}"), noise(5_000))?;
     }
     caller.ensure_same_hashes()?;
     for member in 0..3 {

@@ -8,6 +8,7 @@ use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::forget_log;
 use kvd_tests::fault::refusal::Refusal;
+use kvd_tests::values::noise;
 
 use crate::start::damage_states;
 
@@ -23,7 +24,7 @@ fn survivor(flags: &[&str]) -> anyhow::Result<(Cluster, Caller, i64)> {
     let mut cluster = Cluster::start(&Program::kvd()?, 3, &flags)?;
     let all = Caller::new(&cluster.endpoints())?;
     for number in 0..49 {
-        all.put(&format!("k{number}"), vec![b'v'; 5_000])?;
+        all.put(&format!("k{number}"), noise(5_000))?;
     }
     if flags == SHORT_LOG {
         forget_log(&cluster.endpoints()[0])?;
@@ -32,7 +33,7 @@ fn survivor(flags: &[&str]) -> anyhow::Result<(Cluster, Caller, i64)> {
     // first member's disk, which may still lack the note that the write is committed.
     cluster.member(2).kill()?;
     let first = Caller::new(&cluster.endpoints()[..1])?;
-    let last = first.put("k49", vec![b'v'; 5_000])?;
+    let last = first.put("k49", noise(5_000))?;
     for at in 0..2 {
         cluster.member(at).kill()?;
     }
@@ -143,7 +144,7 @@ fn a_broken_state_is_fetched_from_who_came_later() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Program::kvd()?, 2, &flags)?;
     let caller = Caller::new(&cluster.endpoints()[..1])?;
     for number in 0..50 {
-        caller.put(&format!("k{number}"), vec![b'v'; 5_000])?;
+        caller.put(&format!("k{number}"), noise(5_000))?;
     }
     let place = cluster.place()?;
     let new = MemberAddRequest { peer_ur_ls: vec![place.peer_url()], is_learner: false };

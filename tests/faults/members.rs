@@ -93,7 +93,7 @@ fn every_member_is_replaced_under_load() -> anyhow::Result<()> {
     load.wait_acknowledged(100)?;
     let again = Refusal::of(Program::kvd()?.path(), cluster.members()[0].arguments(), None)?;
     ensure!(
-        again.code == Some(0) || again.stderr.contains("was removed from the cluster"),
+        again.code == Some(0) || again.stderr.contains("permanently removed from the cluster"),
         "a removed member came back:\n{}",
         again.stderr
     );

@@ -55,7 +55,7 @@ fn a_forgotten_state_flag_is_named() -> anyhow::Result<()> {
 /// The wrong start comes before the other members run, so they cannot refuse it: its data directory belongs to a
 /// cluster that never forms.
 #[test]
-fn a_founder_with_another_token_ends_and_leaves_no_trace() -> anyhow::Result<()> {
+fn a_founder_with_another_token_says_so_and_leaves_no_trace() -> anyhow::Result<()> {
     let (mut cluster, caller) = cluster(3)?;
     for at in 0..3 {
         cluster.member(at).kill()?;
@@ -68,9 +68,8 @@ fn a_founder_with_another_token_ends_and_leaves_no_trace() -> anyhow::Result<()>
     for at in [0, 1] {
         cluster.member(at).spawn()?;
     }
-    let ended = cluster.member(2).wait_end()?;
-    let said = cluster.members()[2].tail();
-    ensure!(!ended.success() && said.contains("--initial-cluster-token"), "{said}");
+    cluster.members()[2].wait_log("some run with another --initial-cluster-token")?;
+    ensure!(cluster.member(2).terminate()?.success(), "{}", cluster.members()[2].tail());
 
     // The old member comes back, and so does the wrong directory, as a new member of another cluster.
     let wrong = data_dir.with_extension("wrong");

@@ -11,6 +11,7 @@ use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::forget_log;
+use kvd_tests::values::noise;
 
 use crate::start::{one, start_again};
 
@@ -30,7 +31,7 @@ fn live_state(data_dir: &Path) -> anyhow::Result<PathBuf> {
 
 fn write_some(cluster: &Cluster, mut keys: std::ops::Range<u32>) -> anyhow::Result<()> {
     let caller = Caller::new(&cluster.endpoints())?;
-    keys.try_for_each(|key| caller.put(&format!("k{key}"), vec![b'v'; 5_000]).map(drop))
+    keys.try_for_each(|key| caller.put(&format!("k{key}"), noise(5_000)).map(drop))
 }
 
 fn ensure_has(cluster: &Cluster, key: &str) -> anyhow::Result<()> {
@@ -100,9 +101,9 @@ fn a_state_that_the_device_does_not_give_is_left_alone() -> anyhow::Result<()> {
     ensure_has(&cluster, "k49")
 }
 
-/// The log's volume was set back to yesterday's content, but the state's was not.
+/// The log's volume was set back to yesterday's content, but the state's was not, and no other member can repair it.
 #[test]
-fn a_log_that_lost_its_end_is_refused() -> anyhow::Result<()> {
+fn a_log_that_lost_its_end_is_refused_without_peers() -> anyhow::Result<()> {
     let (mut cluster, data_dir) = killed()?;
     let (wal, yesterday, aside) =
         (data_dir.join("member/wal"), data_dir.join("yesterday"), data_dir.join("aside"));
@@ -115,7 +116,7 @@ fn a_log_that_lost_its_end_is_refused() -> anyhow::Result<()> {
     fs::rename(&wal, &aside)?;
     fs::rename(&yesterday, &wal)?;
     for _ in 0..2 {
-        let texts = ["lost its end", "kvctl member replace", "--force-new-cluster"];
+        let texts = ["lost its end", "no peer", "--force-new-cluster"];
         start_again(&cluster, &[])?.ensure_says(&texts)?;
     }
     // No other member has its data, so it continues with what is left.

@@ -1,5 +1,7 @@
 //! Linearizable reads through a follower.
 
+use std::time::Instant;
+
 use anyhow::{Context as _, ensure};
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
@@ -20,12 +22,13 @@ fn a_follower_and_the_leader_are_enough_for_a_read() -> anyhow::Result<()> {
     let third = caller.status(&endpoints[(leader + 2) % 3])?.header.context("no header")?.member_id;
     let name = format!("etcd_network_peer_sent_bytes_total{{To=\"{third:x}\"}}");
     let sent = || metric(&endpoints[leader], &name)?.context("the leader is gone");
-    let before = sent()?;
+    let (begun, before) = (Instant::now(), sent()?);
     for _ in 0..READS {
         ensure!(follower.get("a")?.is_some());
     }
     let more = sent()? - before;
-    // A heartbeat has about forty bytes, and ten a second are sent in any case.
-    ensure!(more < 10 * READS, "{more} bytes of heartbeats for {READS} reads");
+    // A heartbeat has about forty bytes. Regular heartbeats and reports take less than 1,000 bytes a second.
+    let seconds = begun.elapsed().as_secs();
+    ensure!(more < 10 * READS + 1000 * seconds, "{more} bytes for {READS} reads in {seconds} s");
     Ok(())
 }

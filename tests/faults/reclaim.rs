@@ -16,6 +16,7 @@ use kvd_kit::settings::{runs, seed};
 use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
+use kvd_tests::values::noise;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -36,7 +37,7 @@ fn leave_gaps(caller: &Caller, round: u64, keys: usize, value_bytes: usize) -> a
     let all: Vec<usize> = (0..keys).collect();
     let gone: Vec<usize> = (0..keys).filter(|number| number % 10 != 0).collect();
     let put = |number: &usize| {
-        let value = vec![b'g'; value_bytes].into();
+        let value = noise(value_bytes).into();
         Request::RequestPut(PutRequest { key: key(*number).into(), value, ..Default::default() })
     };
     let delete = |number: &usize| {

@@ -13,6 +13,7 @@ use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::{forget_log, write_until};
 use kvd_tests::fault::refusal::{Refusal, picture};
+use kvd_tests::values::noise;
 
 /// A user without rights.
 const NOBODY: u32 = 65534;
@@ -27,7 +28,7 @@ fn one_with(flags: &[&str]) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(&Program::kvd()?, 1, &flags)?;
     let caller = Caller::new(&cluster.endpoints())?;
     for number in 0..50 {
-        caller.put(&format!("k{number}"), vec![b'v'; 5_000])?;
+        caller.put(&format!("k{number}"), noise(5_000))?;
     }
     Ok(cluster)
 }
@@ -93,10 +94,10 @@ fn is_of_sled(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str().to_string_lossy().starts_with("state-"))
 }
 
-type Undo = Box<dyn FnOnce() -> anyhow::Result<()>>;
+pub(crate) type Undo = Box<dyn FnOnce() -> anyhow::Result<()>>;
 
 /// Flips one bit of a file; undo flips it back.
-fn flip(path: PathBuf, byte: u64, bit: u8) -> anyhow::Result<Option<Undo>> {
+pub(crate) fn flip(path: PathBuf, byte: u64, bit: u8) -> anyhow::Result<Option<Undo>> {
     let toggle = move || -> anyhow::Result<()> {
         let file = fs::File::options().read(true).write(true).open(&path)?;
         let mut one = [0];
@@ -304,13 +305,13 @@ fn a_damaged_format_is_refused() -> anyhow::Result<()> {
 
 /// A flipped bit in acknowledged entries must be reported, not cut off with the rest of the log.
 #[test]
-fn a_flipped_bit_in_the_log_is_refused() -> anyhow::Result<()> {
+fn a_flipped_bit_in_the_log_is_refused_without_peers() -> anyhow::Result<()> {
     let damage = |data_dir: &Path| flip(first_segment(data_dir)?, 100_000, 3);
     refuses(damage, &["log", "damaged", "restore"])
 }
 
 #[test]
-fn a_deleted_log_is_refused() -> anyhow::Result<()> {
+fn a_deleted_log_is_refused_without_peers() -> anyhow::Result<()> {
     let damage = |data_dir: &Path| {
         let (wal, aside) = (data_dir.join("member/wal"), data_dir.join("aside"));
         fs::rename(&wal, &aside)?;
@@ -362,7 +363,7 @@ fn a_broken_state_heals_from_a_peer() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Program::kvd()?, 3, &flags)?;
     let caller = Caller::new(&cluster.endpoints())?;
     for number in 0..50 {
-        caller.put(&format!("k{number}"), vec![b'v'; 5_000])?;
+        caller.put(&format!("k{number}"), noise(5_000))?;
     }
     forget_log(cluster.members()[1].client_url())?;
     cluster.member(1).kill()?;
@@ -394,7 +395,7 @@ pub(crate) fn damage_states(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn first_segment(data_dir: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn first_segment(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let mut names: Vec<PathBuf> = fs::read_dir(data_dir.join("member/wal"))?
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<_, _>>()?;

@@ -155,6 +155,11 @@ fn envoys_configuration_follows_its_schema() -> Result<()> {
         Ok((!output.status.success()).then_some(said))
     };
     let generated = fs::read_to_string(folder.path().join("lb/envoy.yaml"))?;
+    let config: serde_json::Value = serde_saphyr::from_str(&generated)?;
+    let limits = &config["static_resources"]["clusters"][0]["circuit_breakers"]["thresholds"][0];
+    for limit in ["max_connections", "max_pending_requests"] {
+        ensure!(limits[limit].as_u64() > Some(30_000), "{limit} defaults to 1,024: {limits}");
+    }
     let said = refused(&generated)?;
     ensure!(said.is_none(), "{said:?}");
     let said = refused(&generated.replace("unhealthy_threshold", "sick_threshold"))?;

@@ -6,15 +6,15 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::ensure;
+use kvd_cluster::disk::{Filler, Kind, LoopDisk};
 use kvd_kit::cluster::{Cluster, Program};
-use kvd_kit::wait::TIMEOUT;
+use kvd_kit::isolate::in_private_mounts;
+use kvd_kit::wait::{self, TIMEOUT};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::fault::steady;
 use tonic::{Code, Status};
-
-use crate::disk::{Filler, Kind, LoopDisk, in_private_mounts};
 
 /// Space for the preallocated log and the reserve, and little more.
 const DISK_BYTES: u64 = 700 << 20;
@@ -53,7 +53,7 @@ fn a_single_member_refuses_what_grows_and_resumes() -> anyhow::Result<()> {
     })
 }
 
-/// One full follower stops nothing; a full leader refuses requests that need space, or loses leadership.
+/// One full follower stops nothing; a full leader hands over, and sends its clients to the others.
 #[test]
 fn one_full_member_of_three() -> anyhow::Result<()> {
     in_private_mounts(&["mkfs.ext4"], || {
@@ -76,18 +76,21 @@ fn one_full_member_of_three() -> anyhow::Result<()> {
         ensure!(ledger.unknown() == 0, "a full follower disturbs: {} unknown", ledger.unknown());
         filler.remove()?;
         // It catches up by itself: a linearizable read there returns everything.
-        let (kvs, _) = caller.all(&endpoints[full], "f")?;
+        let (kvs, _) = wait::ok("it serves again", || caller.all(&endpoints[full], "f"))?;
         ensure!(kvs.len() >= ledger.acknowledged(), "the follower did not catch up");
 
         // The leader.
         let full = caller.leader()?;
         let filler = disks[full].fill()?;
-        let refusal = until_refused(&caller, &endpoints[full])?;
-        ensure_no_space(&refusal)?;
+        wait::until("another member leads", || Ok(caller.leader()? != full))?;
+        wait::until("the full member refuses its clients", || {
+            let refusal = until_refused(&caller, &endpoints[full])?;
+            Ok(refusal.code() == Code::Unavailable)
+        })?;
         let healthy = without(&endpoints, full);
         let other = Caller::new(&healthy)?;
-        if let Err(status) = other.raw_put(&healthy[0], "g-leader-full", b"v".to_vec()) {
-            ensure_no_space(&status)?;
+        for endpoint in &healthy {
+            other.raw_put(endpoint, "g-leader-full", b"v".to_vec())?;
         }
         let key = String::from_utf8(kvs[0].key.to_vec())?;
         ensure!(caller.raw_get(&endpoints[full], &key, true)?.kvs.len() == 1, "no reads");

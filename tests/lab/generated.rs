@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::network;
 use crate::network::{CLIENTS, Network};
+use crate::packages::image;
 use crate::site::{Process, from_unit};
 
 const MEMBERS: usize = 3;
@@ -135,10 +136,7 @@ fn check_local(config: &Value) -> Result<()> {
     let local = config["etcd"]["local"].as_object().context("etcd.local")?;
     let keys: Vec<&String> = local.keys().collect();
     ensure!(keys == ["dataDir", "extraArgs", "imageRepository", "imageTag"], "{config}");
-    ensure!(
-        local["imageTag"] == env!("CARGO_PKG_VERSION") && local["dataDir"] == "/var/lib/kvd",
-        "{config}"
-    );
+    ensure!(local["imageTag"] == image::tag() && local["dataDir"] == "/var/lib/kvd", "{config}");
     ensure!(local["extraArgs"] == serde_json::json!([]), "{config}");
     Ok(())
 }

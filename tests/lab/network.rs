@@ -64,6 +64,16 @@ impl Network {
         address(member)
     }
 
+    /// Gives a member a second address, from which the system sends nothing by itself.
+    pub(crate) fn add_address(&self, member: usize) -> Result<Ipv4Addr> {
+        let second = address(self.members + member);
+        run(
+            "ip",
+            &["-n", &self.name(member), "addr", "add", &format!("{second}/24"), "dev", "eth0"],
+        )?;
+        Ok(second)
+    }
+
     /// A member's namespace.
     pub(crate) fn name(&self, place: usize) -> String {
         format!("{}n{place}", self.prefix)

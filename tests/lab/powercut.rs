@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use kvd_cluster::disk::{Kind, LoopDisk};
 use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::isolate::in_private_mounts;
 use kvd_kit::settings::{runs, seed};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::ledger::Ledger;
 use kvd_tests::fault::load::{Load, Shape};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-
-use crate::disk::{Kind, LoopDisk, in_private_mounts};
 
 /// Frequent checkpoints, so that cuts happen during checkpoints and while the log is purged.
 const FLAGS: [&str; 2] = ["--snapshot-count=300", "--snapshot-catchup-entries=50"];

@@ -2,6 +2,7 @@
 //! kvd accepts the flags in them.
 
 mod rendered;
+mod rollout;
 mod start;
 mod texts;
 

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use kvd_client::proto::etcdserverpb::MemberAddRequest;
 use kvd_client::{Op, Txn};
 use kvd_kit::cluster::{Cluster, Member, Program, memory_folder};
+use kvd_kit::programs::Etcd;
 use kvd_kit::{programs, wait};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::forget_log;
@@ -125,4 +126,42 @@ fn users_of_a91b04f_change_the_format_even_after_df77319_ran() -> Result<()> {
         (0..count).try_for_each(|at| ensure_refused(cluster.member(at)))?;
     }
     Ok(())
+}
+
+#[test]
+fn quotas_wait_for_all_members_and_change_the_format() -> Result<()> {
+    let folder = memory_folder()?;
+    let installed = folder.path().join("kvd");
+    install(&programs::kvd()?, &installed)?;
+    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 3, &[])?;
+    let set = ["quota", "set", "k", "--keys=1"];
+    for program in [released(RELEASES[0])?, released(RELEASES[1])?, programs::kvd()?] {
+        cluster.member(2).terminate()?;
+        let refusal = kvctl(cluster.member(0), &set).err().context("a member is down")?;
+        ensure!(refusal.to_string().contains("once all members answer"), "{refusal}");
+        install(&program, &installed)?;
+        cluster.member(2).restart()?;
+        if program != programs::kvd()? {
+            wait::until("the quota is refused because of the release", || {
+                let refusal = kvctl(cluster.member(0), &set).err().context("a member is old")?;
+                Ok(refusal.to_string().contains("a release without quotas"))
+            })?;
+        }
+    }
+    wait::ok("the quota is set", || kvctl(cluster.member(0), &set))?;
+    kvctl(cluster.member(2), &["put", "k", "v"])?;
+
+    // etcd ignores the quota in a snapshot.
+    let file = folder.path().join("snapshot.db");
+    kvctl(cluster.member(2), &["snapshot", "save", &file.display().to_string()])?;
+    let place = restore(&Etcd::V3_5.program("etcdctl")?, &file, &folder.path().join("etcd"), &[])?;
+    let etcd = Cluster::start_at(&Program::etcd_of(Etcd::V3_5)?, vec![place], &[])?;
+    kvctl(&etcd.members()[0], &["put", "k2", "v"])?;
+    ensure!(kvctl(&etcd.members()[0], &["get", "k"])? == "k\nv\n");
+
+    let member = cluster.member(2);
+    member.kill()?;
+    RELEASES.into_iter().try_for_each(|commit| {
+        Refusal::of(&released(commit)?, member.arguments(), None)?.ensure_says(&["format 3"])
+    })
 }

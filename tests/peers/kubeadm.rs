@@ -34,9 +34,8 @@ fn kubeadms_control_plane_moves_to_kvd_and_back_as_the_page_says() -> Result<()>
 
     plane.follow("Taking over the data directories")?;
     plane.check("kvd")?;
-    // As `kubeadm upgrade` does once it was told. For such a tag, it chooses the flags of etcd 3.5.
-    let image = format!("    imageRepository: {REPOSITORY}\n    imageTag: 0.2.0\n");
-    plane.nodes[1].write_manifest(&image)?;
+    // As `kubeadm upgrade` does once it was told.
+    plane.nodes[1].write_manifest(&kvd_image())?;
     plane.run(&[1], "healthy")?;
     plane.follow("Back to etcd through a snapshot")?;
     plane.check("etcd")?;
@@ -46,6 +45,12 @@ fn kubeadms_control_plane_moves_to_kvd_and_back_as_the_page_says() -> Result<()>
     plane.follow("Back to etcd while Kubernetes writes")?;
     plane.follow("Migrating while Kubernetes writes")?;
     plane.check("etcd")
+}
+
+/// The lines of `etcd.local` that name kvd's image.
+pub(crate) fn kvd_image() -> String {
+    let tag = format!("{}-kvd.{}", kvd_config::ETCD_VERSION, env!("CARGO_PKG_VERSION"));
+    format!("    imageRepository: {REPOSITORY}\n    imageTag: {tag}\n")
 }
 
 struct ControlPlane {
@@ -68,6 +73,7 @@ impl ControlPlane {
         let nodes = nodes.collect::<Result<_>>()?;
         let preamble = blocks("Preparing")?.remove(0);
         let mut plane = Self { nodes, preamble, shells: Vec::new(), objects: Vec::new() };
+        plane.nodes[0].prepare_api_server()?;
         plane.nodes[0].write_manifest("")?;
         plane.run(&[0], "healthy")?;
         let mut members = "cp1=https://10.0.0.1:2380".to_owned();
@@ -208,7 +214,7 @@ impl Drop for Shell {
 }
 
 /// A control plane node.
-struct Node {
+pub(crate) struct Node {
     number: usize,
     /// The folder of all nodes.
     shared: PathBuf,
@@ -219,28 +225,19 @@ struct Node {
 }
 
 impl Node {
-    /// Makes the node's certificates. The first node also makes the CA, and the API server's manifest for all.
-    fn new(shared: &Path, network: &str, number: usize) -> Result<Self> {
+    /// Makes the certificates of the node's member. The first node also makes the CA.
+    pub(crate) fn new(shared: &Path, network: &str, number: usize) -> Result<Self> {
         let (root, network) = (shared.join(format!("cp{number}")), network.to_owned());
         let node = Self { number, shared: shared.to_owned(), root, network, pods: BTreeMap::new() };
         for folder in ["etc/manifests", "etc/pki/etcd", "data", "out"] {
             fs::create_dir_all(node.root.join(folder))?;
         }
         if number == 1 {
-            node.kubeadm("certs all", "")?;
-            node.kubeadm(
-                &format!("kubeconfig super-admin --kubeconfig-dir={}/out", node.root.display()),
-                "",
-            )?;
-            node.kubeadm("control-plane apiserver --dry-run", "")?;
-            fs::copy(
-                node.root.join("out/kube-apiserver.yaml"),
-                shared.join("kube-apiserver.yaml"),
-            )?;
-            return Ok(node);
-        }
-        for file in ["etc/pki/etcd/ca.crt", "etc/pki/etcd/ca.key"] {
-            fs::copy(shared.join("cp1").join(file), node.root.join(file))?;
+            node.kubeadm("certs etcd-ca", "")?;
+        } else {
+            for file in ["etc/pki/etcd/ca.crt", "etc/pki/etcd/ca.key"] {
+                fs::copy(shared.join("cp1").join(file), node.root.join(file))?;
+            }
         }
         for certificate in ["etcd-server", "etcd-peer", "etcd-healthcheck-client"] {
             node.kubeadm(&format!("certs {certificate}"), "")?;
@@ -248,8 +245,18 @@ impl Node {
         Ok(node)
     }
 
+    /// Makes the remaining certificates, and the API server's manifest for all nodes.
+    fn prepare_api_server(&self) -> Result<()> {
+        let out = self.root.join("out");
+        self.kubeadm("certs all", "")?;
+        self.kubeadm(&format!("kubeconfig super-admin --kubeconfig-dir={}", out.display()), "")?;
+        self.kubeadm("control-plane apiserver --dry-run", "")?;
+        fs::copy(out.join("kube-apiserver.yaml"), self.shared.join("kube-apiserver.yaml"))?;
+        Ok(())
+    }
+
     /// Replaces the addresses and folders of a real node.
-    fn here(&self, text: &str) -> String {
+    pub(crate) fn here(&self, text: &str) -> String {
         let (root, network) = (self.root.display(), &self.network);
         text.replace("127.0.0.1:", &format!("{network}1{}:", self.number))
             .replace("10.0.0.", network)
@@ -286,11 +293,13 @@ impl Node {
         Ok(())
     }
 
-    /// Lets kubeadm write the member's manifest.
-    fn write_manifest(&self, local: &str) -> Result<()> {
+    /// Lets kubeadm write the member's manifest, and returns its path.
+    pub(crate) fn write_manifest(&self, local: &str) -> Result<PathBuf> {
         self.kubeadm("etcd local --dry-run", local)?;
         let manifest = fs::read_to_string(self.root.join("out/etcd.yaml"))?;
-        Ok(fs::write(self.root.join("etc/manifests/etcd.yaml"), self.here(&manifest))?)
+        let path = self.root.join("etc/manifests/etcd.yaml");
+        fs::write(&path, self.here(&manifest))?;
+        Ok(path)
     }
 
     /// Stops the pods whose manifests have changed or are gone, and starts those of new manifests.

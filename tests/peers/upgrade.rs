@@ -22,6 +22,7 @@ use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::ledger::{Fate, Ledger};
 use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::tokens::Token;
+use kvd_tests::values::object;
 use tokio::task::JoinHandle;
 
 /// An earlier release.
@@ -185,6 +186,58 @@ fn a_long_name_that_a91b04f_accepted_is_kept() -> Result<()> {
     ensure!(cluster.member(0).terminate()?.success());
     cluster.member(0).restart()?;
     kvctl.run(&["role", "delete", &name]).map(drop)
+}
+
+/// An old member would stop at a compressed value. The way back is the one of the page on upgrades.
+#[test]
+fn values_are_compressed_after_the_upgrade_and_can_return_to_a91b04f() -> Result<()> {
+    let directory = memory_folder()?;
+    let (installed, file) = (directory.path().join("kvd"), directory.path().join("snapshot.db"));
+    let (old_kvd, old_kvctl) = (A91B04F.program("kvd")?, A91B04F.program("kvctl")?);
+    install(&old_kvd, &installed)?;
+    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 3, &[])?;
+    let endpoints = cluster.endpoints();
+    let caller = Caller::new(&endpoints)?;
+    let write = |at: usize| {
+        let caller = Caller::new(&endpoints[at..=at])?;
+        (0..20)
+            .try_for_each(|number| caller.put(&format!("o/{number:02}"), object(number)).map(drop))
+    };
+    let format_file = cluster.members()[0].data_dir().join("member/FORMAT");
+    let is_compressed = || Ok(std::fs::read_to_string(&format_file)?.contains("format 4\n"));
+    install(&programs::kvd()?, &installed)?;
+    for member in 0..3 {
+        write(0)?;
+        caller.ensure_same_hashes()?;
+        ensure!(!is_compressed()?, "m{member} is still old");
+        cluster.member(member).terminate()?;
+        cluster.member(member).restart()?;
+    }
+    wait::until("values are compressed", || write(0).and_then(|()| is_compressed()))?;
+    write(0)?;
+
+    let restore = || {
+        Kvctl::new(programs::kvctl()?, &endpoints[..1]).run(&[
+            "snapshot",
+            "save",
+            &file.display().to_string(),
+        ])?;
+        let place = tempfile::tempdir_in(directory.path())?.keep();
+        kvd_tests::snapshot::restore(&old_kvctl, &file, &place, &[])
+    };
+    wait::until("the old kvctl refuses a snapshot with dictionaries", || Ok(restore().is_err()))?;
+    for member in 0..3 {
+        cluster.member(member).terminate()?;
+        cluster.member(member).arguments_mut().push("--compress-values=false".to_owned());
+        cluster.member(member).restart()?;
+    }
+    let place = wait::ok("the dictionaries are removed", restore)?;
+    let returned = Cluster::start_at(&Program::Kvd(old_kvd), vec![place], &[])?;
+    for endpoint in [&endpoints[0], &returned.endpoints()[0]] {
+        let (kvs, _) = Caller::new(std::slice::from_ref(endpoint))?.all(endpoint, "o/")?;
+        ensure!(kvs.iter().map(|kv| &kv.value[..]).eq((0..20).map(object)), "{endpoint}");
+    }
+    Ok(())
 }
 
 fn replace_member_by_member(release: &Release) -> Result<()> {

@@ -26,3 +26,4 @@ pub mod script;
 pub mod snapshot;
 pub mod tokens;
 pub mod traces;
+pub mod values;

@@ -42,6 +42,7 @@ pub const OPERATIONS: &[Walk] = &[
     &[CLUSTER, "recover.md#Quorum loss"],
     &[CLUSTER, "monitor.md", "size.md", "recover.md#Deleted keys", "recover.md#A damaged member"],
     &[CLUSTER, "upgrade.md"],
+    &[CLUSTER, "quotas.md"],
 ];
 
 /// Backups, and restores from them.

@@ -121,7 +121,7 @@ impl Pki {
     }
 
     /// Runs OpenSSL in the folder.
-    fn openssl(&self, arguments: &[&str]) -> anyhow::Result<()> {
+    pub fn openssl(&self, arguments: &[&str]) -> anyhow::Result<()> {
         let done = Command::new(kvd_kit::programs::find("openssl")?)
             .args(arguments)
             .current_dir(self.folder())

@@ -5,7 +5,10 @@ use crate::source::{File, code_only, files, production_code, rust_files, words};
 /// All dependencies of the crates that must stay free of async code and of the network.
 const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("server/config", &["kvd-tls", "serde-saphyr", "serde_json", "strsim", "thiserror"]),
-    ("server/core", &["bytes", "crc32c", "rpds", "sha1", "thin-vec", "thiserror", "xxhash-rust"]),
+    (
+        "server/core",
+        &["bytes", "crc32c", "rpds", "sha1", "thin-vec", "thiserror", "xxhash-rust", "zstd-safe"],
+    ),
     ("server/histogram", &[]),
     (
         "server/storage",

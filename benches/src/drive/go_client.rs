@@ -1,4 +1,4 @@
-//! The load of etcd's official client: a program in Go ([`SOURCES`]), built when it is first needed.
+//! The load of etcd's official client: runs `benches/go/load`.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -8,22 +8,15 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::Command;
 
 use super::{Load, Measured, Window, consumption};
+use crate::go::GoProgram;
 use crate::target::Cluster;
-
-/// The folder of the program.
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/go");
 
 /// Puts the load on these members and measures it.
 pub(crate) async fn drive(cluster: &Cluster, urls: &[String], load: Load) -> Result<Measured> {
     ensure!(urls.iter().all(|url| !url.contains('@')), "this client does not log in");
     ensure!(urls.iter().all(|url| url.starts_with("http:")), "this client has no certificates");
-    let folder = tempfile::tempdir()?;
-    let program = folder.path().join("load");
-    let mut build = Command::new("go");
-    build.args(["build", "-o"]).arg(&program).arg(".").current_dir(SOURCES);
-    let built = build.status().await.context("running go")?;
-    ensure!(built.success(), "the client in {SOURCES} does not build");
-    let mut running = Command::new(&program)
+    let program = GoProgram::build("load").await?;
+    let mut running = Command::new(program.path())
         .arg(format!("-urls={}", urls.join(",")))
         .arg(format!("-connections={}", load.connections()))
         .arg(format!("-clients={}", load.clients))

@@ -43,6 +43,8 @@ fn nothing_to_measure_is_an_error() -> Result<()> {
         "lease-expiry",
         "compaction",
         "lease-memory",
+        "greedy",
+        "sick",
         "run --no-floor",
     ] {
         assert!(!kvbench(folder.path(), line, &[])?.status.success(), "{line}");

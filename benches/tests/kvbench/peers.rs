@@ -1,7 +1,9 @@
-//! kvbench against a real etcd. `main.rs` runs the same module against kvd.
+//! kvbench with other programs: a real etcd, and Go. `main.rs` runs `stores` against kvd.
 
+mod objects;
 mod stores;
 mod support;
+mod troubles;
 
 use kvd_kit::cluster::Program;
 

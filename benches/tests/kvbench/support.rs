@@ -9,6 +9,18 @@ use kvd_kit::cluster::memory_folder;
 use kvd_kit::{programs, running, wait};
 use serde_json::Value;
 
+/// Errors of kvbench that only mean that the machine is busy.
+const TOO_BUSY: [&str; 6] = [
+    // If granting takes too long, the last leases are shorter than a server allows, or the quiet window is over.
+    "seconds, granted",
+    "give --ttl",
+    // A member did not run for an election timeout, or for a whole window.
+    "the leader has changed",
+    "no member leads",
+    "no sync of the member",
+    "there is no write before",
+];
+
 /// The argument that names the program's server.
 pub(crate) fn target() -> Result<String> {
     Ok(format!("--target=store={}", crate::server()?.path().display()))
@@ -27,8 +39,7 @@ pub(crate) fn report(line: &str, more: &[String]) -> Result<Value> {
     let folder = memory_folder()?;
     let output = kvbench(folder.path(), line, more)?;
     let told = String::from_utf8_lossy(&output.stderr);
-    // If granting takes too long, the last leases are shorter than a server allows, or the quiet window is over.
-    anyhow::ensure!(!told.contains("seconds, granted") && !told.contains("give --ttl"), "{told}");
+    anyhow::ensure!(!TOO_BUSY.iter().any(|sign| told.contains(sign)), "{told}");
     assert!(output.status.success(), "{line}: {told}");
     assert_eq!(fs::read_dir(folder.path())?.count(), 1, "{line} leaves files");
     let mut files = fs::read_dir(folder.path().join("results"))?.flatten().map(|file| file.path());

@@ -215,7 +215,8 @@ async fn revoke(
 ) -> Result<AuthReply, Failure> {
     let request = revoked(arguments, keys)?;
     global.printer.allow(&MESSAGE_FORMATS)?;
-    let what = described(&request.key, &request.range_end);
+    // The key as it was typed: the request has a zero byte in place of an empty key.
+    let what = described(&arguments.get(1).map(bytes_of).unwrap_or_default(), &request.range_end);
     let revoked = format!("Permission of {what} is revoked from role {}", request.role);
     let answer = global.client()?.role_revoke_permission(request).await?;
     Ok(AuthReply::done(revoked, &answer, answer.header))
@@ -249,7 +250,7 @@ impl Keys {
         match keys.as_slice() {
             [key] if self.prefix => Ok((first(key), prefix_end(key))),
             [key] if self.from_key => Ok((first(key), FROM_KEY)),
-            [key] => Ok((key.clone(), Bytes::new())),
+            [key] => Ok((first(key), Bytes::new())),
             _ if self.prefix || self.from_key => {
                 Err(Failure::bad_args(format!("unexpected endkey argument with {flag} flag")))
             }

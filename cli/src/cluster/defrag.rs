@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use clap::Args;
 
-use crate::command::{DryRun, Needs, Run};
+use crate::command::{DryRun, Needs, Run, no_dry_run};
 use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
@@ -23,7 +23,7 @@ pub(crate) struct Defrag {
     cluster: bool,
     /// Check the data directory of a stopped member instead. It never needs this command: members release unused space
     /// while they serve
-    #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
+    #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[arg(hide = true)]
     ignored: Vec<OsString>,
@@ -33,9 +33,17 @@ impl Run for Defrag {
     const NEEDS: Needs = Needs::Endpoints;
     const DRY_RUN: DryRun<Self> = DryRun::Would(|it, global| Box::pin(it.preview(global)));
 
+    fn needs(&self, called: Name) -> Needs {
+        if self.data_dir.is_some() || called == Name::Etcdutl { Needs::Files } else { Self::NEEDS }
+    }
+
     /// If one member fails, the others are still defragmented.
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         if let Some(folder) = &self.data_dir {
+            // etcdctl 3.5 ignores `--cluster` here.
+            if self.cluster && !global.called.is_etcds() {
+                return Err(Failure::error("--data-dir and --cluster exclude each other"));
+            }
             return stopped(folder);
         }
         if global.called == Name::Etcdutl {
@@ -74,6 +82,9 @@ impl Run for Defrag {
 impl Defrag {
     /// The space that each member would release.
     async fn preview(&self, global: &Global) -> Result<String, Failure> {
+        if self.needs(global.called) == Needs::Files {
+            return Err(no_dry_run());
+        }
         let client = global.client()?;
         let mut change = "defragment these members, one after the other:".to_owned();
         for endpoint in global.endpoints(&client, self.cluster).await? {

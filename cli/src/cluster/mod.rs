@@ -6,6 +6,7 @@ mod defrag;
 mod downgrade;
 mod member;
 mod move_leader;
+mod quota;
 mod restart;
 
 use crate::command::{Entry, Family};
@@ -17,6 +18,7 @@ pub(crate) const FAMILY: Family = Family {
         Entry::new::<restart::Cluster>("cluster"),
         Entry::new::<move_leader::MoveLeader>("move-leader"),
         Entry::new::<alarm::Alarm>("alarm"),
+        Entry::new::<quota::Quota>("quota"),
         Entry::new::<compaction::Compaction>("compaction"),
         Entry::new::<defrag::Defrag>("defrag"),
         Entry::new::<downgrade::Downgrade>("downgrade"),

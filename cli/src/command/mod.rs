@@ -18,12 +18,17 @@ use crate::failure::Failure;
 use crate::global::{Global, GlobalArgs};
 use crate::output::{Format, Outcome};
 
-/// A command. Nothing has a default, so a command that leaves a question open does not compile.
+/// A command. The constants have no default, so a command that leaves a question open does not compile.
 pub(crate) trait Run: Args + 'static {
     /// How much the command depends on the endpoints.
     const NEEDS: Needs;
     /// The behaviour with `--dry-run`, which replaces [`Run::run`].
     const DRY_RUN: DryRun<Self>;
+
+    /// How much it depends on the endpoints with these arguments. Only a command that may work on files changes it.
+    fn needs(&self, _called: Name) -> Needs {
+        Self::NEEDS
+    }
 
     /// Runs the command.
     async fn run(self, global: &Global) -> Result<Outcome, Failure>;
@@ -36,8 +41,10 @@ pub(crate) trait RunLocally: Args {
 }
 
 /// How much a command depends on the endpoints.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Needs {
+    /// It works on files or backups. No setting for the connection is read, so none can make it ask or fail.
+    Files,
     /// It can do without them, or reports by itself why they do not answer.
     Nothing,
     /// It is a single request, and ends at once if no endpoint will ever answer.
@@ -96,9 +103,10 @@ impl Entry {
 
 fn start<C: Run>(matches: &ArgMatches, invocation: Invocation) -> Result<Outcome, Failure> {
     let command = C::from_arg_matches(matches).map_err(|error| Failure::from_syntax(&error))?;
+    let needs = command.needs(invocation.called);
     drive(
         invocation,
-        C::NEEDS,
+        needs,
         Box::new(|global| match global.dry_run {
             true => Box::pin(dry_run(command, global)),
             false => Box::pin(command.run(global)),
@@ -134,13 +142,18 @@ type Ready = Box<dyn FnOnce(&Global) -> Pending<'_, Outcome>>;
 /// Resolves the global flags and runs the command. Meanwhile, explains why endpoints do not answer.
 fn drive(invocation: Invocation, needs: Needs, command: Ready) -> Result<Outcome, Failure> {
     let Invocation { called, flags, .. } = invocation;
-    let context = flags.chosen_context(called, variable)?;
-    let global = Global::resolve(flags, called, variable, &context)?;
+    let global = match needs {
+        Needs::Files => Global::for_files(flags, called, variable)?,
+        Needs::Nothing | Needs::Answer | Needs::Endpoints => {
+            let context = flags.chosen_context(called, variable)?;
+            Global::resolve(flags, called, variable, &context)?
+        }
+    };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let global = global.discovered().await?;
+        let global = if needs == Needs::Files { global } else { global.discovered().await? };
         let outcome = command(&global);
         match needs {
-            Needs::Nothing => outcome.await,
+            Needs::Files | Needs::Nothing => outcome.await,
             Needs::Answer => global.explained(outcome).await,
             Needs::Endpoints => global.annotated(outcome).await,
         }

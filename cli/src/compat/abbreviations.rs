@@ -4,12 +4,10 @@
 //! mean the same commands, however many commands kvctl adds. Everything else that leads to a command that destroys
 //! something must be typed in full, so that no typo runs it.
 
-use std::ffi::OsString;
-
 use clap::error::{ContextKind, ContextValue};
 use clap::{Command, Error};
 
-use super::name::ETCDCTL_COMMANDS;
+use super::name::{ETCDCTL_COMMANDS, ETCDUTL_COMMANDS, Name};
 
 /// The commands of etcdctl 3.5 to 3.7, by family; the first family has no name.
 const ETCDCTL: &[(&str, &str)] = &[
@@ -42,36 +40,39 @@ const DESTRUCTIVE: &[&str] = &[
 ];
 
 /// Adds the abbreviations to all commands of the program.
-pub(crate) fn accept(program: Command) -> Command {
-    abbreviated(program.mut_subcommands(in_family).infer_subcommands(false), "")
+pub(crate) fn accept(program: Command, called: Name) -> Command {
+    let program = program.mut_subcommands(|command| in_family(command, called));
+    abbreviated(program.infer_subcommands(false), &of_etcd(called, ""))
 }
 
-/// Completes an abbreviated `help`. clap adds this command itself, and too late for other names.
-pub(crate) fn complete_help(arguments: &mut [OsString]) {
-    if let Some(first) = arguments.get_mut(1)
-        && ["h", "he", "hel"].iter().any(|short| first == short)
-    {
-        *first = "help".into();
-    }
+fn in_family(command: Command, called: Name) -> Command {
+    let theirs = of_etcd(called, command.get_name());
+    let command = command.mut_subcommands(|command| in_family(command, called));
+    abbreviated(command.infer_subcommands(false), &theirs)
 }
 
-fn in_family(command: Command) -> Command {
-    let family = command.get_name().to_owned();
-    abbreviated(command.mut_subcommands(in_family).infer_subcommands(false), &family)
+/// The commands that a family has in the tool of etcd whose abbreviations apply.
+fn of_etcd(called: Name, family: &str) -> Vec<&'static str> {
+    let commands = match (called, family) {
+        (Name::Etcdutl, "") => ETCDUTL_COMMANDS,
+        // Since 3.6, the tools share these commands between them.
+        (Name::Etcdutl, "snapshot") => "restore status",
+        (Name::Etcdctl, "snapshot") => "save",
+        _ => ETCDCTL.iter().find(|(known, _)| *known == family).map_or("", |found| found.1),
+    };
+    commands.split_whitespace().collect()
 }
 
-fn abbreviated(parent: Command, family: &str) -> Command {
+fn abbreviated(parent: Command, theirs: &[&str]) -> Command {
     let names = |command: &Command| {
         let own = command.get_name().to_owned();
         command.get_all_aliases().map(ToOwned::to_owned).chain([own]).collect::<Vec<_>>()
     };
     let ours: Vec<String> = parent.get_subcommands().flat_map(names).collect();
-    let theirs = ETCDCTL.iter().find(|(known, _)| *known == family).map_or("", |found| found.1);
-    let theirs: Vec<&str> = theirs.split_whitespace().collect();
     parent.mut_subcommands(|command| {
         let name = command.get_name().to_owned();
         let shorter = (1..name.len()).filter_map(|end| name.get(..end));
-        let accepted = shorter.filter(|short| means(short, &ours, &theirs) == Some(&name));
+        let accepted = shorter.filter(|short| means(short, &ours, theirs) == Some(&name));
         let accepted: Vec<String> = accepted.map(ToOwned::to_owned).collect();
         command.aliases(accepted)
     })
@@ -117,7 +118,6 @@ fn is_command(parent: &Command, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compat::name::Name;
     use crate::program::syntax;
 
     /// The shortest abbreviations that etcdctl 3.5.16 and 3.6 accept for commands that both tools have.

@@ -3,5 +3,7 @@
 pub(crate) mod abbreviations;
 pub(crate) mod cobra;
 pub(crate) mod name;
+mod pflag;
 pub(crate) mod quote;
 pub(crate) mod switches;
+pub(crate) mod values;

@@ -9,7 +9,8 @@ use std::path::Path;
 pub(super) const ETCDCTL_COMMANDS: &str = "alarm auth check compaction completion defrag del downgrade elect endpoint \
     get help lease lock make-mirror member move-leader options put role snapshot txn user version watch";
 
-const ETCDUTL_COMMANDS: &str = "completion defrag hashkv migrate snapshot version";
+/// The commands of etcdutl 3.6 and 3.7.
+pub(super) const ETCDUTL_COMMANDS: &str = "completion defrag hashkv help migrate snapshot version";
 
 /// The names under which the program behaves like another one, or like itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,10 @@ pub(crate) fn take_values(command: Command) -> Command {
 }
 
 fn take_value(argument: Arg) -> Arg {
+    // Such a flag has a default of its own.
+    if argument.is_require_equals_set() {
+        return argument.value_parser(BoolishValueParser::new()).hide_possible_values(true);
+    }
     if !matches!(argument.get_action(), ArgAction::SetTrue) {
         return argument;
     }

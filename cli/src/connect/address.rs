@@ -1,4 +1,11 @@
-//! The parts of an endpoint or of a member's URL.
+//! Lists of endpoints, and the parts of an endpoint or of a member's URL.
+
+/// The endpoints in a list with commas. etcdctl reads it as the first line of CSV, so an endpoint may stand in quotes.
+/// Empty ones are left out, because scripts that build a list often leave a comma at its end.
+pub(crate) fn list(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.split(',').filter_map(|item| item.trim().lines().next());
+    lines.map(|item| item.trim_matches('"').trim()).filter(|item| !item.is_empty())
+}
 
 /// Splits an endpoint into its scheme, `host:port`, and the path by which a proxy knows the member. Scheme and path may
 /// be empty.
@@ -18,6 +25,11 @@ pub(crate) fn host(endpoint: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_has_no_empty_endpoints() {
+        assert_eq!(Vec::from_iter(list(", a:1 ,\"b:1\",\nc:1\nd:1,")), ["a:1", "b:1", "c:1"]);
+    }
 
     #[test]
     fn each_form_is_split() {

@@ -184,11 +184,11 @@ async fn examine_all(endpoints: &[String], encryption: &Encryption) -> Option<Ve
 
 /// Why an endpoint cannot answer, if that is clear.
 async fn examine(endpoint: &str, encryption: &Encryption) -> Option<Hopeless> {
-    let (scheme, address, _path) = address::parts(endpoint);
+    let url = encryption.url(endpoint)?;
+    let (scheme, address, _path) = address::parts(&url);
     let is_encrypted = match scheme {
         "https" => true,
         "http" => false,
-        "" => encryption.is_default,
         _ => return None,
     };
     let stream = match reach(address).await {

@@ -3,7 +3,7 @@
 use std::io;
 
 use clap::Args;
-use kvd_client::{Discovery, Options, Tls};
+use kvd_client::{Discovery, Options, Tls, endpoint_url};
 use kvd_config::parse_bool;
 use kvd_tls::{ClientSettings, Connector, Encrypted, Identity, Source};
 use tokio::net::TcpStream;
@@ -130,19 +130,19 @@ impl Encryption {
         Ok(Self { settings, is_default, discovery, encrypted_only })
     }
 
+    /// An endpoint as a URL whose scheme says whether it is encrypted; `None` if the endpoint is malformed.
+    pub(crate) fn url(&self, endpoint: &str) -> Option<String> {
+        endpoint_url(endpoint, self.is_default).ok()
+    }
+
     /// Whether the connection to an endpoint is encrypted.
     pub(crate) fn covers(&self, endpoint: &str) -> bool {
-        match endpoint.split_once("://") {
-            Some(("http", _)) => false,
-            Some(("https" | "unixs", _)) => true,
-            _ => self.is_default,
-        }
+        self.url(endpoint).is_some_and(|url| url.starts_with("https:") || url.starts_with("unixs:"))
     }
 
     /// Adds the settings to the client's options.
     pub(crate) fn apply(&self, mut options: Options) -> Options {
-        let has_scheme = |endpoint: &String| endpoint.contains("s://");
-        if self.is_default || options.endpoints.iter().any(has_scheme) {
+        if self.is_default || options.endpoints.iter().any(|endpoint| self.covers(endpoint)) {
             options = options.tls(self.tls());
         }
         if let Some(discovery) = &self.discovery {
@@ -205,7 +205,7 @@ mod tests {
         assert!(!options(&[], "a:1") && options(&[], "https://a:1"));
         assert!(options(&[("CACERT", "ca")], "a:1"));
         assert!(options(&[("INSECURE_TRANSPORT", "false")], "a:1"));
-        assert!(!options(&[("INSECURE_SKIP_TLS_VERIFY", "true")], "a:1"), "as in etcdctl");
+        assert!(!options(&[("INSECURE_SKIP_TLS_VERIFY", "true")], "a:1"), "as in etcdctl 3.5");
     }
 
     #[test]

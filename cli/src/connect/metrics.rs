@@ -42,7 +42,8 @@ pub(crate) async fn get(
     endpoint: &str,
     route: &str,
 ) -> Result<String, Failed> {
-    let (scheme, address, path) = address::parts(endpoint);
+    let url = encryption.url(endpoint).ok_or("the endpoint is malformed")?;
+    let (scheme, address, path) = address::parts(&url);
     let path = format!("{path}{route}");
     if encryption.covers(endpoint) {
         let request = Request::get(path).body(tonic::body::Body::empty())?;
@@ -94,6 +95,16 @@ pub(crate) fn least(text: &str, name: &str) -> Option<f64> {
 pub(crate) fn label(text: &str, name: &str) -> Option<String> {
     let labelled = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('{'))?;
     labelled.split('"').nth(1).map(str::to_owned)
+}
+
+/// The two labels' values and the value of each series of a metric with two labels.
+pub(crate) fn pairs(text: &str, name: &str) -> Vec<(String, String, f64)> {
+    let series = |line: &str| {
+        let (labels, value) = line.strip_prefix(name)?.strip_prefix('{')?.rsplit_once("} ")?;
+        let mut labels = labels.split('"').skip(1).step_by(2).map(str::to_owned);
+        Some((labels.next()?, labels.next()?, value.trim().parse().ok()?))
+    };
+    text.lines().filter_map(series).collect()
 }
 
 /// The mean of a histogram for each value of its only label.

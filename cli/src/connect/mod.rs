@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod context;
+pub(crate) mod debug;
 pub(crate) mod diagnosis;
 pub(crate) mod encryption;
 pub(crate) mod metrics;

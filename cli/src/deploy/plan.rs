@@ -52,7 +52,7 @@ struct Design {
 }
 
 impl Run for Plan {
-    const NEEDS: Needs = Needs::Nothing;
+    const NEEDS: Needs = Needs::Files;
     const DRY_RUN: DryRun<Self> = DryRun::Refused;
 
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {

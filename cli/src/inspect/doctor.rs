@@ -3,8 +3,10 @@
 mod backups;
 mod clusters;
 mod entrances;
+mod leadership;
 mod members;
 mod network;
+mod quotas;
 
 use std::path::PathBuf;
 

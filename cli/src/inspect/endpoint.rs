@@ -9,10 +9,11 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use kvd_client::proto::etcdserverpb::AlarmType;
 use kvd_client::{Client, Error, EtcdError};
+use kvd_config::parse_bool;
 use tokio::task::JoinSet;
 
 use self::print::{EndpointHash, EndpointHealth, EndpointStatus};
-use crate::command::{DryRun, Needs, Run};
+use crate::command::{DryRun, Needs, Run, variable};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::progress::Progress;
@@ -70,7 +71,10 @@ impl Run for Endpoint {
         }
         global.printer.allow(&LIST_FORMATS)?;
         let client = global.client()?;
-        let endpoints = global.endpoints(&client, self.cluster).await?;
+        // etcdctl reads a variable for each flag that a command inherits.
+        let is_set = variable("ETCDCTL_CLUSTER").is_some_and(|it| parse_bool(&it) == Some(true));
+        let cluster = self.cluster || (is_set && global.called.is_etcds());
+        let endpoints = global.endpoints(&client, cluster).await?;
         match self.command {
             EndpointCommand::Health { .. } => health(global, &client, endpoints).await,
             EndpointCommand::Status { .. } => Ok(status(global, &client, endpoints).await),
@@ -127,10 +131,17 @@ async fn health(
 ) -> Result<Outcome, Failure> {
     let mut checks = JoinSet::new();
     for endpoint in endpoints {
-        let client = client.at(&endpoint)?;
+        let client = client.at(&endpoint);
         checks.spawn(async move {
             let start = Instant::now();
-            let failure = sickness(&client).await;
+            let failure = match client {
+                Ok(client) => tokio::select! {
+                    biased;
+                    cause = until_unready(&client, &endpoint) => Some(Failure::error(cause)),
+                    failure = sickness(&client) => failure,
+                },
+                Err(invalid) => Some(invalid.into()),
+            };
             let took = start.elapsed();
             let (error, detail) = failure.map(|failure| (failure.text, failure.detail)).unzip();
             (EndpointHealth { endpoint, error, took }, detail.flatten())
@@ -154,6 +165,19 @@ async fn health(
         stderr.push("Error: unhealthy cluster".to_owned());
     }
     Ok(Outcome { stdout: print::healths(global.printer, &answers), stderr, code })
+}
+
+/// Returns the cause once a member says that it is not ready. Its refusals would only be retried until the deadline.
+async fn until_unready(client: &Client, endpoint: &str) -> String {
+    const POLL: std::time::Duration = std::time::Duration::from_millis(100);
+    loop {
+        tokio::time::sleep(POLL).await;
+        if let Ok(status) = client.status(endpoint).await
+            && let Some(cause) = kvd_client::proto::unready::cause(&status)
+        {
+            return cause.to_owned();
+        }
+    }
 }
 
 /// Why a member cannot serve. A member that denies access is healthy, as for etcdctl.

@@ -53,7 +53,11 @@ impl Run for Elect {
     const NEEDS: Needs = Needs::Endpoints;
     const DRY_RUN: DryRun<Self> = DryRun::Refused;
 
-    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+    async fn run(mut self, global: &Global) -> Result<Outcome, Failure> {
+        // etcdctl runs no command, so its `--` only ends the flags.
+        if global.called.is_etcds() && !self.renewed.is_chosen && self.arguments.len() < 2 {
+            self.arguments.append(&mut self.command);
+        }
         let (name, proposal) = match self.arguments.as_slice() {
             [name] => (name, None),
             [name, proposal] => (name, Some(proposal)),
@@ -72,6 +76,9 @@ impl Run for Elect {
         }
         let election = Election::new(bytes_of(name));
         match proposal {
+            Some(_) if self.listen && global.called.is_etcds() => {
+                Err(Failure::bad_args("proposal given but -l is set"))
+            }
             _ if self.listen => listen(global, &global.client()?, &election).await,
             None => Err(Failure::bad_args("no proposal argument but -l not set")),
             Some(proposal) => lead(global, &election, proposal, &self.command).await,

@@ -86,6 +86,9 @@ impl Run for Get {
 
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         let request = self.request()?;
+        if global.called.is_etcds() {
+            self.check_bounds()?;
+        }
         if self.raw {
             return self.write_raw(request, global).await;
         }
@@ -125,6 +128,20 @@ impl Get {
         Ok(Outcome::printed(""))
     }
 
+    /// etcdctl refuses bounds that no key can meet.
+    fn check_bounds(&self) -> Result<(), Failure> {
+        let bounds = [
+            ("Create", self.min_create_rev, self.max_create_rev),
+            ("Mod", self.min_mod_rev, self.max_mod_rev),
+        ];
+        match bounds.into_iter().find(|(_, min, max)| *max > 0 && min > max) {
+            Some((kind, min, max)) => Err(Failure::bad_feature(format!(
+                "getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// The request as an operation of a transaction.
     pub(super) fn operation(&self) -> Result<RangeRequest, Failure> {
         if self.raw {
@@ -149,20 +166,21 @@ impl Get {
             }
         };
         let (sort_order, sort_target) = self.sort()?;
+        // As in etcdctl, a negative revision is no revision.
         Ok(RangeRequest {
             key,
             range_end,
             limit: self.limit,
-            revision: self.rev,
+            revision: self.rev.max(0),
             sort_order: sort_order.into(),
             sort_target: sort_target.into(),
             serializable,
             keys_only: self.keys_only,
             count_only: self.count_only,
-            min_mod_revision: self.min_mod_rev,
-            max_mod_revision: self.max_mod_rev,
-            min_create_revision: self.min_create_rev,
-            max_create_revision: self.max_create_rev,
+            min_mod_revision: self.min_mod_rev.max(0),
+            max_mod_revision: self.max_mod_rev.max(0),
+            min_create_revision: self.min_create_rev.max(0),
+            max_create_revision: self.max_create_rev.max(0),
         })
     }
 

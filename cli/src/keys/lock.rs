@@ -17,6 +17,9 @@ use crate::global::Global;
 use crate::output::{self, Outcome};
 use crate::system::Signals;
 
+/// The TTL that etcdctl uses if `--ttl` is not positive.
+const SESSION_SECONDS: u64 = 60;
+
 /// Hold a lock until interrupted, or while a command runs
 ///
 /// The command and its whole process group are stopped before another client can get the lock. The command finds the
@@ -36,7 +39,7 @@ pub(crate) struct Lock {
     more: Vec<OsString>,
     /// Seconds until the lock is released if its holder dies
     #[arg(long, default_value_t = 10)]
-    ttl: u32,
+    ttl: i64,
 }
 
 impl Run for Lock {
@@ -50,7 +53,11 @@ impl Run for Lock {
             return Err(Failure::bad_args(text));
         };
         let (client, mut signals) = (global.client()?, Signals::new()?);
-        let ttl = Duration::from_secs(u64::from(self.ttl.max(1)));
+        let ttl = Duration::from_secs(match u64::try_from(self.ttl) {
+            Ok(seconds @ 1..) => seconds,
+            _ if global.called.is_etcds() => SESSION_SECONDS,
+            _ => 1,
+        });
         let session = Session::with_ttl(&client, ttl).await?;
         let mutex = Mutex::new(bytes_of(name));
         let lock = tokio::select! {

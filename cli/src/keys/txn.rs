@@ -10,7 +10,7 @@ use std::io::{self, BufRead, BufReader, Write as _};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-use clap::{Args, Command, FromArgMatches};
+use clap::Args;
 use kvd_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvd_client::proto::etcdserverpb::request_op::Request;
 use kvd_client::proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
@@ -22,7 +22,8 @@ use super::put::{self, Write};
 use super::replies::Reply;
 use super::words::{string, words};
 use crate::command::{DryRun, Needs, Run, number};
-use crate::compat::switches;
+use crate::compat::cobra;
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::{MESSAGE_FORMATS, Outcome};
@@ -102,7 +103,7 @@ impl Txn {
         if let Some(path) = &self.file {
             let failed = |error| format!("cannot read {}: {error}", path.display());
             let file = File::open(path).map_err(|error| Failure::error(failed(error)))?;
-            return read(BufReader::new(file), |_| {});
+            return read(global.called, BufReader::new(file), |_| {});
         }
         let prompt = |text: &str| {
             if self.interactive {
@@ -110,11 +111,16 @@ impl Txn {
                 let _ = writeln!(io::stdout(), "{text}");
             }
         };
-        read(io::stdin().lock(), prompt)
+        read(global.called, io::stdin().lock(), prompt)
     }
 }
 
-fn read(mut input: impl BufRead, prompt: impl Fn(&str)) -> Result<TxnRequest, Failure> {
+fn read(
+    called: Name,
+    mut input: impl BufRead,
+    prompt: impl Fn(&str),
+) -> Result<TxnRequest, Failure> {
+    let operation = |line: &[u8]| operation(called, line);
     prompt("compares:");
     let compare = paragraph(&mut input, condition)?;
     prompt("success requests (get, put, del):");
@@ -214,33 +220,26 @@ impl<'a> Parts<'a> {
     }
 }
 
-fn operation(line: &[u8]) -> Result<RequestOp, Failure> {
+fn operation(called: Name, line: &[u8]) -> Result<RequestOp, Failure> {
     let shown = String::from_utf8_lossy(line);
     let invalid = || Failure::invalid_input(format!("invalid txn request: {shown}"));
     let words = words(line).ok_or_else(invalid)?;
     let (name, arguments) = words.split_first().ok_or_else(invalid)?;
-    let arguments = arguments.iter().map(|word| OsString::from_vec(word.clone()));
+    let arguments: Vec<_> = arguments.iter().cloned().map(OsString::from_vec).collect();
     let request = match name.as_slice() {
-        b"get" => command::<Get>(arguments).map(|get| get.operation().map(Request::RequestRange)),
-        b"put" => {
-            command::<Write>(arguments).map(|put| put.request(|| Ok(None)).map(Request::RequestPut))
-        }
-        b"del" => command::<Range>(arguments)
+        b"get" => cobra::parse::<Get>(called, &arguments)
+            .map(|get| get.operation().map(Request::RequestRange)),
+        b"put" => cobra::parse::<Write>(called, &arguments)
+            .map(|put| put.request(|| Ok(None)).map(Request::RequestPut)),
+        b"del" => cobra::parse::<Range>(called, &arguments)
             .map(|range| range.request().map(Request::RequestDeleteRange)),
-        _ => None,
+        _ => return Err(invalid()),
     };
-    let request = request.ok_or_else(invalid)?;
+    let request = request.map_err(|_| invalid())?;
     let request = request.map_err(|failure| {
         Failure::invalid_input(format!("invalid txn request: {shown} ({})", failure.text))
     })?;
     Ok(RequestOp { request: Some(request) })
-}
-
-fn command<T: Args + FromArgMatches>(arguments: impl Iterator<Item = OsString>) -> Option<T> {
-    let syntax = T::augment_args(Command::new("operation").no_binary_name(true));
-    let syntax = switches::take_values(syntax);
-    let matches = syntax.try_get_matches_from(arguments).ok()?;
-    T::from_arg_matches(&matches).ok()
 }
 
 #[cfg(test)]
@@ -250,7 +249,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<TxnRequest, Failure> {
-        read(text.as_bytes(), |_| {})
+        read(Name::Kvctl, text.as_bytes(), |_| {})
     }
 
     #[test]

@@ -10,8 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::thread;
 
 use bytes::Bytes;
-use clap::error::{ContextKind, ErrorKind};
-use clap::{Args, Command, FromArgMatches};
+use clap::Args;
 use kvd_client::WatchAnswer;
 use kvd_client::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use tokio::sync::mpsc;
@@ -22,9 +21,9 @@ use self::streams::{News, Streams};
 use super::get::range;
 use super::replies;
 use super::words::words;
-use crate::command::{DryRun, Needs, Run, bytes_of, number};
+use crate::command::{DryRun, Needs, Run, bytes_of};
+use crate::compat::cobra;
 use crate::compat::quote::quote;
-use crate::compat::switches;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::progress::note;
@@ -59,8 +58,8 @@ pub(crate) struct Watch {
     #[arg(long)]
     prefix: bool,
     /// Start at this revision; 0 means from now on
-    #[arg(long, default_value = "0", hide_default_value = true, allow_negative_numbers = true)]
-    rev: String,
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    rev: i64,
     /// Also print the previous value
     #[arg(long)]
     prev_kv: bool,
@@ -92,8 +91,7 @@ impl Run for Watch {
             return Session::new(global, environment)?.run().await;
         }
         let separator_last = std::env::args_os().next_back().is_some_and(|last| last == "--");
-        let revision = self.revision()?;
-        let wanted = self.wanted(&environment, revision, separator_last)?;
+        let wanted = self.wanted(&environment, separator_last)?;
         global.printer.allow(&MESSAGE_FORMATS)?;
         let wanted = wanted.map_err(Failure::bad_args)?;
         let watch = Resumed::open(global.client()?, wanted.request).await;
@@ -120,18 +118,10 @@ impl Run for Watch {
 }
 
 impl Watch {
-    /// Parsed only here, so that a line on stdin is refused with the same message.
-    fn revision(&self) -> Result<i64, Failure> {
-        number::decimal(&self.rev).map_err(|reason| {
-            Failure::error(format!("invalid argument {:?} for \"--rev\" flag: {reason}", self.rev))
-        })
-    }
-
     /// The watch that the arguments describe. After an inner error, the command goes on with the next line on stdin.
     fn wanted(
         self,
         environment: &Environment,
-        start_revision: i64,
         separator_last: bool,
     ) -> Result<Result<Wanted, &'static str>, Failure> {
         if self.command.is_empty() && separator_last {
@@ -153,7 +143,7 @@ impl Watch {
         let request = WatchCreateRequest {
             key,
             range_end,
-            start_revision,
+            start_revision: self.rev,
             progress_notify: self.progress_notify,
             prev_kv: self.prev_kv,
             filters: Vec::new(),
@@ -225,10 +215,12 @@ impl<'a> Session<'a> {
                 note(&format!("Invalid command {shown} (command type or key is not provided)"));
             }
             Some(b"watch") => {
-                let watch = parse(&words[1..])?;
+                let arguments: Vec<_> =
+                    words[1..].iter().cloned().map(OsString::from_vec).collect();
+                let watch = cobra::parse::<Watch>(self.global.called, &arguments);
+                let watch = watch.map_err(|mistake| Failure::bad_args(mistake.to_string()))?;
                 let separator_last = words.last().is_some_and(|word| word == b"--");
-                let revision = watch.revision().map_err(|failure| failure.into_bad_args())?;
-                match watch.wanted(&self.environment, revision, separator_last)? {
+                match watch.wanted(&self.environment, separator_last)? {
                     Ok(wanted) => {
                         let asked = self.streams.ask(wanted).await;
                         asked.map_err(|error| Failure::from(error).into_bad_connection())?;
@@ -304,22 +296,6 @@ fn end(
     let never_was = WatchResponse { canceled: true, ..Default::default() };
     let response = if response.created { never_was } else { response };
     output::now(global.called, &replies::watch(global.printer, &response))
-}
-
-/// Parses a line from stdin, without its first word. If the line is invalid, the command ends.
-fn parse(arguments: &[Vec<u8>]) -> Result<Watch, Failure> {
-    let syntax = Watch::augment_args(Command::new("watch").no_binary_name(true));
-    let syntax = switches::take_values(syntax);
-    let arguments = arguments.iter().map(|word| OsString::from_vec(word.clone()));
-    let matches = syntax.try_get_matches_from(arguments);
-    matches.and_then(|matches| Watch::from_arg_matches(&matches)).map_err(|error| {
-        match (error.kind(), error.get(ContextKind::InvalidArg)) {
-            (ErrorKind::UnknownArgument, Some(flag)) => {
-                Failure::bad_args(format!("unknown flag: {flag}"))
-            }
-            _ => Failure::from_syntax(&error).into_bad_args(),
-        }
-    })
 }
 
 /// Reads stdin on its own thread, because reading blocks. The thread ends with the process. At most one line is queued.

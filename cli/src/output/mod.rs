@@ -8,6 +8,7 @@ mod kubernetes;
 pub(crate) mod own_json;
 pub(crate) mod progress;
 pub(crate) mod question;
+pub(crate) mod quota;
 pub(crate) mod shell;
 mod shown;
 mod table;

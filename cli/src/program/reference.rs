@@ -11,6 +11,8 @@ const INTRODUCTION: &str = "\
 kvctl is the command-line client for kvd and etcd.
 Under the name `etcdctl` or `etcdutl`, it has only that tool's commands, with their defaults and error messages.
 A flag without a value is a boolean; it also accepts `=true` and `=false`.
+Flags may stand before, between and after the words of a command.
+If a flag is repeated, the last value counts; `--endpoints` collects all values.
 
 This page is generated from the source code; `kvctl help COMMAND` shows the same text.
 The page [Deploy](deploy.md) explains the description of a cluster that `generate`, `tls` and `doctor` read.
@@ -22,6 +24,7 @@ const GLOBAL_FLAGS: &str = "
 Every command accepts these flags.
 A setting for the connection comes from the first of these that has it: the flag, `KVCTL_NAME_OF_THE_FLAG`, \
 `ETCDCTL_NAME_OF_THE_FLAG`, the [context](#context), the default.
+Commands that work only on files or backups ignore these settings, and ask for no password.
 ";
 
 fn page() -> String {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::Args;
+use clap::{Args, Command};
 use clap_complete::{Shell, generate};
 
 use crate::command::{Invocation, RunLocally};
@@ -22,6 +22,9 @@ pub(crate) struct Completion {
     /// bash, zsh, fish or powershell
     #[arg(value_name = "SHELL")]
     arguments: Vec<OsString>,
+    /// Leave out the descriptions of commands and flags
+    #[arg(long)]
+    no_descriptions: bool,
 }
 
 impl RunLocally for Completion {
@@ -42,7 +45,15 @@ impl RunLocally for Completion {
             }
         };
         let mut script = Vec::new();
-        generate(shell, &mut syntax(called), name, &mut script);
+        let mut syntax = syntax(called);
+        if self.no_descriptions {
+            syntax = undescribed(syntax);
+        }
+        generate(shell, &mut syntax, name, &mut script);
         Ok(Outcome::printed(script))
     }
+}
+
+fn undescribed(command: Command) -> Command {
+    command.about("").mut_args(|flag| flag.help("")).mut_subcommands(undescribed)
 }

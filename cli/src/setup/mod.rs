@@ -12,7 +12,7 @@ pub(crate) const FAMILY: Family = Family {
     commands: &[
         Entry::local::<context::ContextArgs>("context"),
         Entry::local::<completion::Completion>("completion"),
-        Entry::new::<options::Options>("options"),
-        Entry::new::<version::Version>("version"),
+        Entry::local::<options::Options>("options"),
+        Entry::local::<version::Version>("version"),
     ],
 };

@@ -4,9 +4,9 @@ use std::ffi::OsString;
 
 use clap::{Args, Command};
 
-use crate::command::{DryRun, Needs, Run};
+use crate::command::{Invocation, RunLocally};
 use crate::failure::Failure;
-use crate::global::{Global, GlobalArgs};
+use crate::global::GlobalArgs;
 use crate::output::Outcome;
 
 /// Show the options that every command has
@@ -19,11 +19,8 @@ pub(crate) struct Options {
     ignored: Vec<OsString>,
 }
 
-impl Run for Options {
-    const NEEDS: Needs = Needs::Nothing;
-    const DRY_RUN: DryRun<Self> = DryRun::Refused;
-
-    async fn run(self, _: &Global) -> Result<Outcome, Failure> {
+impl RunLocally for Options {
+    fn run(self, _: Invocation) -> Result<Outcome, Failure> {
         let syntax = GlobalArgs::augment_args(Command::new("options")).disable_help_flag(true);
         let mut syntax = syntax.help_template("{all-args}\n");
         Ok(Outcome::printed(syntax.render_help().to_string()))

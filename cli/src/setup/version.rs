@@ -5,10 +5,9 @@ use std::ffi::OsString;
 use clap::Args;
 use kvd_config::ETCD_VERSION;
 
-use crate::command::{DryRun, Needs, Run};
+use crate::command::{Invocation, RunLocally};
 use crate::compat::name::Name;
 use crate::failure::Failure;
-use crate::global::Global;
 use crate::output::Outcome;
 
 /// Print the version
@@ -18,12 +17,9 @@ pub(crate) struct Version {
     ignored: Vec<OsString>,
 }
 
-impl Run for Version {
-    const NEEDS: Needs = Needs::Nothing;
-    const DRY_RUN: DryRun<Self> = DryRun::Refused;
-
-    async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        Ok(Outcome::printed(text(global.called)))
+impl RunLocally for Version {
+    fn run(self, invocation: Invocation) -> Result<Outcome, Failure> {
+        Ok(Outcome::printed(text(invocation.called)))
     }
 }
 

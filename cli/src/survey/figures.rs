@@ -2,7 +2,7 @@
 
 use kvd_backup::Step;
 
-use crate::connect::metrics::{buckets, label, least, means, value};
+use crate::connect::metrics::{buckets, label, least, means, pairs, value};
 
 /// The part of the syncs that are not slower than the shown time.
 const SHARE: f64 = 0.99;
@@ -22,6 +22,8 @@ pub(crate) struct Figures {
     pub(crate) started: Option<f64>,
     /// Time until the first of the member's certificates expires. Only kvd says it.
     pub(crate) certificate_seconds: Option<f64>,
+    /// The weak certificates in use, each with its owner and its fault. Only kvd says it.
+    pub(crate) weak_certificates: Vec<(String, String)>,
     /// What distinguishes members from clients at the peer port. Only kvd says it.
     pub(crate) peer_check: Option<String>,
     /// Whether the member says that too little space is left on its disk. Only kvd does.
@@ -30,6 +32,26 @@ pub(crate) struct Figures {
     pub(crate) backups: Option<Backups>,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
     pub(crate) round_trips: Vec<(String, f64)>,
+    pub(crate) leadership: Leadership,
+}
+
+/// A member's knowledge of sick members and handovers. Only kvd has it; ids are hexadecimal.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Leadership {
+    /// Each sick member, with the cause.
+    pub(crate) sick: Vec<(String, String)>,
+    /// The last leader that handed over, its reason, and the seconds since.
+    pub(crate) handover: Option<(String, String, f64)>,
+}
+
+impl Leadership {
+    pub(crate) fn parse(text: &str) -> Self {
+        let sick = pairs(text, "kvd_member_sick").into_iter();
+        Self {
+            sick: sick.map(|(member, cause, _)| (member, cause)).collect(),
+            handover: pairs(text, "kvd_leadership_handover_age_seconds").pop(),
+        }
+    }
 }
 
 /// The health of the backup, as its leader reports it.
@@ -75,9 +97,14 @@ impl Figures {
             quota_bytes: value(text, "etcd_server_quota_backend_bytes"),
             started: value(text, "process_start_time_seconds"),
             certificate_seconds: least(text, "kvd_tls_certificate_expires_seconds"),
+            weak_certificates: pairs(text, "kvd_tls_certificate_warning")
+                .into_iter()
+                .map(|(owner, fault, _)| (owner, fault))
+                .collect(),
             peer_check: label(text, "kvd_tls_peer_check"),
             round_trips: means(text, "etcd_network_peer_round_trip_time_seconds"),
             backups: Backups::parse(text),
+            leadership: Leadership::parse(text),
             disk_is_nearly_full: value(text, "kvd_disk_nearly_full").is_some_and(|it| it > 0.0),
         }
     }

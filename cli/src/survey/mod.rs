@@ -6,7 +6,7 @@ mod reader;
 pub(crate) mod view;
 
 #[cfg(test)]
-pub(crate) use self::figures::Rates;
+pub(crate) use self::figures::{Leadership, Rates};
 pub(crate) use self::reader::Reader;
 #[cfg(test)]
 pub(crate) use self::view::Alarm;

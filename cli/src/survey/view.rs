@@ -3,7 +3,7 @@
 use kvd_client::proto::etcdserverpb::StatusResponse;
 use serde_json::{Value, json};
 
-use super::figures::{Backups, Figures, Rates};
+use super::figures::{Backups, Figures, Leadership, Rates};
 use super::reader::{Answer, Reading, Seen};
 use crate::output::terminal;
 
@@ -60,6 +60,8 @@ pub(crate) struct State {
     pub(crate) sync_seconds: Option<f64>,
     /// Time until the first of the member's certificates expires.
     pub(crate) certificate_seconds: Option<f64>,
+    /// The weak certificates in use, each with its owner and its fault.
+    pub(crate) weak_certificates: Vec<(String, String)>,
     /// What distinguishes members from clients at the peer port. Only kvd says it.
     pub(crate) peer_check: Option<String>,
     pub(crate) disk_is_nearly_full: bool,
@@ -67,6 +69,7 @@ pub(crate) struct State {
     pub(crate) backups: Option<Backups>,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
     pub(crate) round_trips: Vec<(String, f64)>,
+    pub(crate) leadership: Leadership,
     /// The problems that the member reports, without alarms.
     pub(crate) errors: Vec<String>,
 }
@@ -180,10 +183,12 @@ impl State {
             started: figures.as_ref().and_then(|it| it.started),
             sync_seconds: figures.as_ref().and_then(Figures::sync_p99_seconds),
             certificate_seconds: figures.as_ref().and_then(|it| it.certificate_seconds),
+            weak_certificates: figures.iter().flat_map(|it| it.weak_certificates.clone()).collect(),
             peer_check: figures.as_ref().and_then(|it| it.peer_check.clone()),
             backups: figures.as_ref().and_then(|it| it.backups.clone()),
             disk_is_nearly_full: figures.as_ref().is_some_and(|it| it.disk_is_nearly_full),
             round_trips: figures.as_ref().map(|it| it.round_trips.clone()).unwrap_or_default(),
+            leadership: figures.as_ref().map(|it| it.leadership.clone()).unwrap_or_default(),
             errors: complaints(status),
         }
     }

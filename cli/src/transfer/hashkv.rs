@@ -31,7 +31,7 @@ pub(crate) struct Hashkv {
 }
 
 impl Run for Hashkv {
-    const NEEDS: Needs = Needs::Nothing;
+    const NEEDS: Needs = Needs::Files;
     const DRY_RUN: DryRun<Self> = DryRun::Refused;
 
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {

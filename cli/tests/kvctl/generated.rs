@@ -72,3 +72,20 @@ fn words_stay_whole_in_units_and_pods() -> Result<()> {
     assert_eq!(local["etcd"]["local"]["imageTag"], "1.10");
     Ok(())
 }
+
+#[test]
+fn a_tag_that_kubeadm_cannot_upgrade_gets_a_warning() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let good =
+        ["kvd", "a:5000/kvd", "kvd:v1.2.3", "kvd:1.2.3-4", "kvd:1.2.3_4"].map(|it| (it, false));
+    let bad = ["kvd:latest", "kvd:1.2", "kvd:1.02.3", "kvd@sha256:12"].map(|it| (it, true));
+    for (image, warns) in good.into_iter().chain(bad) {
+        let fields = json!({"image": image, "members": [{"name": "a", "address": "10.0.0.1"}]});
+        fs::write(folder.path().join("cluster.yaml"), fields.to_string())?;
+        let mut kvctl = bare(KVCTL);
+        kvctl.args(["generate", "--topology=stacked", "cluster.yaml"]).current_dir(&folder);
+        let said = String::from_utf8(running::output(&mut kvctl, b"")?.stderr)?;
+        ensure!(said.contains("`kubeadm upgrade` will fail") == warns, "{image}: {said}");
+    }
+    Ok(())
+}

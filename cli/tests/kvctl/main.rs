@@ -3,6 +3,7 @@
 
 // Tests start in the order of their names, and this module has the longest ones.
 mod answers;
+mod command_line;
 mod completion;
 mod diagnosis;
 mod examples;

@@ -6,6 +6,7 @@ mod completion;
 #[expect(dead_code, reason = "the silent port needs no server")]
 mod diagnosis;
 mod examples;
+mod flags;
 mod golden;
 mod held;
 mod holder;

@@ -97,7 +97,8 @@ fn generate(flags: &str, description: &str) -> Result<Vec<(String, String)>> {
     let read = |name: &str| {
         let text = fs::read_to_string(directory.path().join(name))?;
         let text = text.replace(concat!("kvd:", env!("CARGO_PKG_VERSION")), "kvd:VERSION");
-        let text = text.replace(concat!('"', env!("CARGO_PKG_VERSION"), '"'), "VERSION");
+        let tag = format!("{}-kvd.{}", kvd_config::ETCD_VERSION, env!("CARGO_PKG_VERSION"));
+        let text = text.replace(&tag, "VERSION");
         Ok((name.trim_start_matches("./").to_owned(), text))
     };
     String::from_utf8(output.stdout)?.lines().map(read).collect()

@@ -1,16 +1,18 @@
 //! `kvctl migrate --data-dir` does the same as `etcdutl migrate`: its errors and exit codes are the same, and an etcd
-//! of the new version starts with the data directory.
+//! of the new version starts with the data directory. The storage version in a snapshot of kvd stops no etcd.
 
+use std::fs::File;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Output;
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use kvd_kit::cluster::{Cluster, Program, memory_folder};
 use kvd_kit::programs::Etcd;
-use kvd_kit::running;
+use kvd_kit::running::{self, Running};
 
-use crate::support::{KVCTL, endpoint, patient, start_of};
+use crate::support::{KVCTL, endpoint, link, patient, start_of};
 
 fn run(program: &Path, arguments: &[&str]) -> Result<Output> {
     running::output(patient(program).args(arguments), b"")
@@ -43,6 +45,43 @@ fn starts(release: Etcd, folder: &Path) -> Result<()> {
         run(&release.program("etcdctl")?, &["--endpoints", &endpoint(&cluster), "get", "a"])?;
     ensure!(read.stdout == b"a\nkept\n", "{read:?}");
     cluster.member(0).terminate()?;
+    Ok(())
+}
+
+#[test]
+fn every_etcd_restores_a_snapshot_that_names_its_version() -> Result<()> {
+    let (cluster, files) = (start_of(&Program::kvd()?, 1)?, memory_folder()?);
+    let endpoint = format!("--endpoints={}", endpoint(&cluster));
+    let snapshot = files.path().join("backup.db").display().to_string();
+    works(KVCTL.as_ref(), &[&endpoint, "put", "a", "kept"])?;
+    works(KVCTL.as_ref(), &[&endpoint, "snapshot", "save", &snapshot])?;
+    for release in [Etcd::V3_5, Etcd::V3_6, Etcd::V3_7] {
+        let folder = memory_folder()?;
+        let data_dir = folder.path().join("m0").display().to_string();
+        let restore = ["snapshot", "restore", &snapshot, "--data-dir", &data_dir];
+        works(&release.program("etcdutl")?, &restore)?;
+        starts(release, folder.path())?;
+    }
+    let status = run(&Etcd::V3_7.program("etcdutl")?, &["snapshot", "status", &snapshot])?;
+    ensure!(status.stdout.ends_with(b", 3.6.0\n"), "{status:?}");
+    Ok(())
+}
+
+#[test]
+fn a_timeout_waits_for_the_lock_of_the_database() -> Result<()> {
+    let folder = memory_folder()?;
+    let data_dir = folder.path().join("m0").display().to_string();
+    restore(std::slice::from_ref(&data_dir))?;
+    let database = File::open(folder.path().join("m0/member/snap/db"))?;
+    database.lock()?;
+    let etcdutl = link(folder.path(), "etcdutl")?;
+    let line = |timeout| [timeout, "migrate", "--target-version=3.6", "--data-dir", &data_dir];
+    let mut waiting = Running::start(patient(&etcdutl).args(line("--timeout=0")))?;
+    let begun = Instant::now();
+    let refused = run(&etcdutl, &line("--timeout=500ms"))?;
+    ensure!(!refused.status.success() && begun.elapsed().as_millis() >= 500, "{refused:?}");
+    database.unlock()?;
+    ensure!(waiting.wait()?.success(), "it has not waited");
     Ok(())
 }
 

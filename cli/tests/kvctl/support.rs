@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::net::Ipv4Addr;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -98,6 +99,13 @@ pub(crate) fn kvctl(cluster: &Cluster) -> Command {
     let mut command = patient(KVCTL);
     command.args(["--endpoints", &endpoint(cluster)]);
     command
+}
+
+/// A link to kvctl in this directory, with the name of one of etcd's tools.
+pub(crate) fn link(folder: &Path, name: &str) -> Result<PathBuf> {
+    let link = folder.join(name);
+    symlink(KVCTL, &link)?;
+    Ok(link)
 }
 
 /// The standard output of a command that must succeed.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kvd_proto::etcdserverpb::StatusRequest;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvd_proto::proxy::NOT_SENT;
+use kvd_proto::unready;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -43,13 +44,22 @@ struct Examined {
     health: Result<Health, Ailment>,
 }
 
-/// Why an endpoint did not say how it is.
+/// Why an endpoint should not be used.
 #[derive(Clone, Debug)]
 pub(crate) struct Ailment {
     pub(crate) reason: String,
-    /// Nothing came back from its host. Otherwise the host is there, but refuses connections: the member ends. It still
-    /// answers the calls that it has, or their connections break.
-    pub(crate) is_silent: bool,
+    pub(crate) kind: AilmentKind,
+}
+
+/// How an ailment affects the calls that the endpoint has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AilmentKind {
+    /// Nothing came back from its host.
+    Silent,
+    /// The host refuses connections: the member ends. It still answers its calls, or their connections break.
+    Ending,
+    /// The member says that it is not ready. It ends its calls by itself if another member can serve them.
+    Unready,
 }
 
 /// A call in flight.
@@ -126,13 +136,18 @@ impl Endpoint {
         let mut service = MaintenanceClient::new(self.channel());
         let asked = timeout(self.options.silence_timeout, service.status(StatusRequest {})).await;
         let health = match asked {
-            Ok(Ok(status)) => {
-                let status = status.into_inner();
-                let (has_leader, is_learner) = (status.leader != 0, status.is_learner);
-                Ok(Health { has_leader, is_learner, round_trip: begun.elapsed() })
-            }
+            Ok(Ok(status)) => match unready::cause(status.get_ref()) {
+                Some(cause) => {
+                    Err(Ailment { reason: cause.to_owned(), kind: AilmentKind::Unready })
+                }
+                None => {
+                    let status = status.into_inner();
+                    let (has_leader, is_learner) = (status.leader != 0, status.is_learner);
+                    Ok(Health { has_leader, is_learner, round_trip: begun.elapsed() })
+                }
+            },
             Ok(Err(status)) if status.message() == NOT_SENT => {
-                Err(Ailment { reason: NOT_SENT.to_owned(), is_silent: false })
+                Err(Ailment { reason: NOT_SENT.to_owned(), kind: AilmentKind::Ending })
             }
             // An error from the server itself shows that it is alive and may serve other calls.
             Ok(Err(status)) if std::error::Error::source(&status).is_none() => {
@@ -140,9 +155,11 @@ impl Endpoint {
                 Ok(Health { has_leader, is_learner: false, round_trip: begun.elapsed() })
             }
             Ok(Err(status)) => {
-                Err(Ailment { reason: describe(&status), is_silent: is_unreachable(&status) })
+                let kind =
+                    if is_unreachable(&status) { AilmentKind::Silent } else { AilmentKind::Ending };
+                Err(Ailment { reason: describe(&status), kind })
             }
-            Err(_elapsed) => Err(Ailment { reason: SILENT.to_owned(), is_silent: true }),
+            Err(_elapsed) => Err(Ailment { reason: SILENT.to_owned(), kind: AilmentKind::Silent }),
         };
         *examined = Some(Examined { until: Instant::now(), health: health.clone() });
         health
@@ -176,5 +193,5 @@ fn lazy(connector: &Arc<Connector>, options: &Options) -> Route {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .connect_with_connector_lazy(connector);
-    Route { channel, path }
+    Route { channel, path, response_bytes_max: options.response_bytes_max }
 }

@@ -132,7 +132,13 @@ impl Connector {
                 stream.set_nodelay(true)?;
                 Box::new(stream)
             }
-            Place::Socket(path) => Box::new(UnixStream::connect(path).await?),
+            // As in Go, `@` begins the name of an abstract socket.
+            Place::Socket(path) => {
+                Box::new(match path.to_str().and_then(|it| it.strip_prefix('@')) {
+                    Some(name) => UnixStream::connect(format!("\0{name}")).await?,
+                    None => UnixStream::connect(path).await?,
+                })
+            }
         };
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {

@@ -19,8 +19,9 @@ use rand::seq::SliceRandom;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::address::endpoint_url;
 pub(crate) use self::address::{Address, Place};
-pub(crate) use self::endpoint::{Endpoint, SILENT};
+pub(crate) use self::endpoint::{AilmentKind, Endpoint, SILENT};
 use self::picker::Picker;
 pub(crate) use self::picker::{Failing, Health};
 pub(crate) use self::route::Route;

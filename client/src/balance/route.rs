@@ -13,6 +13,8 @@ use tower::Service;
 pub(crate) struct Route {
     pub(crate) channel: Channel,
     pub(super) path: Option<Arc<str>>,
+    /// The limit for the service that decodes the responses.
+    pub(crate) response_bytes_max: usize,
 }
 
 impl Service<Request<Body>> for Route {

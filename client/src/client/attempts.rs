@@ -14,19 +14,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tracing::Instrument;
 
 use super::Client;
 use super::login::Pass;
 use super::once::{self, Refused, Ticket};
-use crate::balance::{Endpoint, Failing, Route, SILENT};
-use crate::error::{Error, Verdict, describe, is_worth_reading_again, judge, refusal};
-
-/// Largest accepted response, in bytes; etcd's client and server have the same limit.
-pub(crate) const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+use crate::balance::{AilmentKind, Endpoint, Failing, Route, SILENT};
+use crate::error::{Error, Verdict, describe, is_worth_reading_again, judge, oversized, refusal};
 
 /// The text of etcd's own clients when the deadline has passed.
 const NO_ANSWER: &str = "context deadline exceeded";
@@ -138,7 +136,7 @@ impl Client {
     /// Sends a request until it is answered or refused, or until it may have been executed.
     pub(crate) async fn call<Q, A, S, F>(&self, call: Call, request: Q, send: S) -> Result<A, Error>
     where
-        Q: Clone,
+        Q: Clone + Message,
         S: Fn(Route, Request<Q>) -> F,
         F: Future<Output = Result<Response<A>, Status>>,
     {
@@ -153,7 +151,7 @@ impl Client {
         send: S,
     ) -> Result<(A, Arc<Endpoint>), Error>
     where
-        Q: Clone,
+        Q: Clone + Message,
         S: Fn(Route, Request<Q>) -> F,
         F: Future<Output = Result<Response<A>, Status>>,
     {
@@ -168,10 +166,15 @@ impl Client {
         send: S,
     ) -> Result<(A, Arc<Endpoint>), Error>
     where
-        Q: Clone,
+        Q: Clone + Message,
         S: Fn(Route, Request<Q>) -> F,
         F: Future<Output = Result<Response<A>, Status>>,
     {
+        let (bytes, bytes_max) = (request.encoded_len(), self.options().request_bytes_max);
+        if bytes > bytes_max {
+            let text = format!("trying to send message larger than max ({bytes} vs. {bytes_max})");
+            return Err(Error::Refused { code: Code::ResourceExhausted, text });
+        }
         let mut story = self.begin(effect).await?;
         loop {
             let (endpoint, pause) = self.balance().pick();
@@ -207,6 +210,7 @@ impl Client {
             if let End::Answered(Ok(answer)) = end {
                 self.balance().succeeded(&endpoint);
                 endpoint.answered();
+                tracing::debug!(endpoint = endpoint.name, "an attempt succeeded");
                 drop(under_way);
                 return Ok((answer.into_inner(), endpoint));
             }
@@ -236,7 +240,9 @@ impl Client {
         let (reason, how) = match health {
             Ok(Ok(health)) if health.has_leader => return true,
             Ok(Ok(_)) => ("it knows no leader".to_owned(), Failing::Spoke),
-            Ok(Err(ailment)) if !ailment.is_silent => (ailment.reason, Failing::Spoke),
+            Ok(Err(ailment)) if ailment.kind != AilmentKind::Silent => {
+                (ailment.reason, Failing::Spoke)
+            }
             Ok(Err(ailment)) => (ailment.reason, Failing::Silent),
             Err(_elapsed) => (SILENT.to_owned(), Failing::Silent),
         };
@@ -296,11 +302,11 @@ impl Client {
                 biased;
                 answer = answer.as_mut() => return End::Answered(answer),
                 () = sleep_until(until) => return End::TooLong,
-                health = endpoint.health(since) => {
-                    if health.is_err_and(|ailment| ailment.is_silent || may_repeat) {
-                        return End::Silent;
-                    }
-                }
+                health = endpoint.health(since) => match health.map_err(|ailment| ailment.kind) {
+                    Err(AilmentKind::Silent) => return End::Silent,
+                    Err(AilmentKind::Ending) if may_repeat => return End::Silent,
+                    Ok(_) | Err(AilmentKind::Ending | AilmentKind::Unready) => {}
+                },
             }
             quiet = quiet.saturating_mul(2).min(QUIET_MAX);
         }
@@ -315,6 +321,10 @@ impl Client {
         end: &End<A>,
         was_sent: bool,
     ) -> Result<(), Error> {
+        // The server has executed the request, so this is no refusal.
+        if let Some(reason) = end.status().and_then(oversized).filter(|_| effect != Effect::Reads) {
+            return Err(Error::Unknown { reason });
+        }
         let verdict = match end.status() {
             Some(status) => judge(status),
             None if was_sent => Verdict::MayBeDone,

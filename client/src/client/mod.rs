@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-pub(crate) use self::attempts::{ANSWER_BYTES_MAX, Call};
+pub(crate) use self::attempts::Call;
 pub(crate) use self::login::{Login, without_deadline};
 use self::once::Sessions;
 use crate::balance::{Balance, Endpoint};

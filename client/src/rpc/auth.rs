@@ -15,7 +15,7 @@ use kvd_proto::etcdserverpb::{
 };
 
 use super::unary;
-use crate::client::{ANSWER_BYTES_MAX, Call, Client};
+use crate::client::{Call, Client};
 use crate::error::Error;
 
 unary! { AuthClient:

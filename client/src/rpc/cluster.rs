@@ -10,7 +10,7 @@ use kvd_proto::members::members_client::MembersClient;
 use kvd_proto::members::{MemberAddForRequest, ProgressReply, ProgressRequest};
 
 use super::unary;
-use crate::client::{ANSWER_BYTES_MAX, Call, Client};
+use crate::client::{Call, Client};
 use crate::error::Error;
 
 unary! { ClusterClient:

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
 use crate::balance::Route;
-use crate::client::{ANSWER_BYTES_MAX, Call, Client};
+use crate::client::{Call, Client};
 use crate::error::{Error, stream_error};
 use crate::namespace::Namespace;
 
@@ -117,5 +117,6 @@ impl RangeStream {
 }
 
 fn service(channel: Route) -> KvClient<Route> {
-    KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    let bytes_max = channel.response_bytes_max;
+    KvClient::new(channel).max_decoding_message_size(bytes_max)
 }

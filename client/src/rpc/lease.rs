@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::balance::Route;
-use crate::client::{ANSWER_BYTES_MAX, Call, Client, without_deadline};
+use crate::client::{Call, Client, without_deadline};
 use crate::error::Error;
 use crate::etcd_error::EtcdError;
 
@@ -201,5 +201,6 @@ impl Renewals {
 }
 
 fn service(channel: Route) -> LeaseClient<Route> {
-    LeaseClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    let bytes_max = channel.response_bytes_max;
+    LeaseClient::new(channel).max_decoding_message_size(bytes_max)
 }

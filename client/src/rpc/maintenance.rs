@@ -11,7 +11,7 @@ use kvd_proto::etcdserverpb::{
 use tonic::{Response, Streaming};
 
 use super::unary;
-use crate::client::{ANSWER_BYTES_MAX, Call, Client, without_deadline};
+use crate::client::{Call, Client, without_deadline};
 use crate::error::{Error, stream_error};
 
 unary! { MaintenanceClient:
@@ -83,7 +83,10 @@ impl Client {
             // A separate request, because the deadline applies only to opening the stream.
             let service = MaintenanceClient::new(channel);
             let stream = without_deadline(&request, SnapshotRequest {});
-            service.max_decoding_message_size(ANSWER_BYTES_MAX).snapshot(stream).await
+            service
+                .max_decoding_message_size(self.options().response_bytes_max)
+                .snapshot(stream)
+                .await
         };
         let at = self.at(endpoint)?;
         let pieces = at.call(Call::reads("snapshot"), SnapshotRequest {}, send).await?;

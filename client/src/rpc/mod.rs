@@ -5,6 +5,7 @@ mod cluster;
 mod kv;
 mod lease;
 mod maintenance;
+mod quota;
 mod recipes;
 
 pub use self::kv::RangeStream;
@@ -19,9 +20,10 @@ macro_rules! unary {
         impl Client {
             $($(#[$doc])*
             pub async fn $name(&self, mut request: $request) -> Result<$answer, Error> {
-                let send = |channel, request| async move {
+                let send = |channel: $crate::balance::Route, request| async move {
+                    let bytes_max = channel.response_bytes_max;
                     let service = $service::new(channel);
-                    service.max_decoding_message_size(ANSWER_BYTES_MAX).$name(request).await
+                    service.max_decoding_message_size(bytes_max).$name(request).await
                 };
                 request.enter(self.namespace());
                 let call = Call::$effect(stringify!($name));
@@ -35,9 +37,10 @@ macro_rules! unary {
         impl Client {
             $($(#[$doc])*
             pub async fn $name(&self, request: $request) -> Result<$answer, Error> {
-                let send = |channel, request| async move {
+                let send = |channel: $crate::balance::Route, request| async move {
+                    let bytes_max = channel.response_bytes_max;
                     let service = $service::new(channel);
-                    service.max_decoding_message_size(ANSWER_BYTES_MAX).$name(request).await
+                    service.max_decoding_message_size(bytes_max).$name(request).await
                 };
                 self.call(Call::$effect(stringify!($name)), request, send).await
             })*

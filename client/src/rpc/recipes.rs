@@ -11,7 +11,7 @@ use kvd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRespon
 use tonic::Streaming;
 
 use super::unary;
-use crate::client::{ANSWER_BYTES_MAX, Call, Client, without_deadline};
+use crate::client::{Call, Client, without_deadline};
 use crate::error::{Error, stream_error};
 use crate::namespace::Namespace;
 

@@ -19,7 +19,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::balance::Endpoint;
-use crate::client::{ANSWER_BYTES_MAX, Call, Client, Login, without_deadline};
+use crate::client::{Call, Client, Login, without_deadline};
 use crate::error::{Error, stream_error};
 use crate::hub::WatchEnd;
 
@@ -45,7 +45,8 @@ impl Client {
             let sent = requests.try_send(WatchRequest { request_union: Some(first) });
             sent.map_err(|_| Status::internal("a new queue has room"))?;
             stream.metadata_mut().insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
-            let mut service = WatchClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+            let mut service = WatchClient::new(channel)
+                .max_decoding_message_size(self.options().response_bytes_max);
             let mut answers = service.watch(stream).await?.into_inner();
             let first = answers.message().await?;
             let first = first.ok_or_else(|| Status::unavailable("the stream has ended"))?;

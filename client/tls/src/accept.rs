@@ -5,18 +5,22 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
-use rustls::server::{NoClientAuth, NoServerSessionStorage, ResolvesServerCert};
+use rustls::crypto::CryptoProvider;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::certificate::Certificate;
-use crate::files::{FileError, Identity, Source, Trusted};
-use crate::live::{Expiry, Live, Refreshed};
+use crate::chain::{Trusted, Warning};
+use crate::crypto::{CHEAP_GROUPS, COSTLY_GROUPS, HYBRID_GROUPS};
+use crate::files::{FileError, Identity, Source};
+use crate::hello::{Greeted, Hello, revealing};
+use crate::live::{Certificates, Expiry, Live, Refreshed};
 use crate::protocol::Protocol;
-use crate::refusal::{Cause, End, Refusal, explained};
-use crate::verify::{Allowed, ClientChecks};
+use crate::refusal::{Cause, End, Own, Refusal};
+use crate::verify::{Allowed, Checks, Trust, own_fault};
 
 /// The protocols that a server offers by ALPN. Clients that ask for none are served, too.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -52,18 +56,21 @@ pub struct Acceptor {
 #[derive(Debug)]
 pub struct Accepted<T> {
     /// The connection.
-    pub io: TlsStream<T>,
+    pub io: TlsStream<Greeted<T>>,
     /// The client's certificate, which was checked; `None` if the server demands none.
     pub client: Option<Certificate>,
+    /// The warnings about that certificate and its authorities.
+    pub warnings: Vec<Warning>,
 }
 
 /// The settings that an acceptor makes from its files.
 struct Side {
-    config: Arc<ServerConfig>,
+    key: Arc<CertifiedKey>,
+    protocol: Protocol,
     /// The authority and the names in the server's certificate, for messages.
     own: String,
-    /// The authorities of clients; empty if clients need no certificate.
-    authorities: Vec<Certificate>,
+    /// `None` if clients need no certificate.
+    trust: Option<Arc<Trust>>,
 }
 
 /// Presents the same certificate to every client.
@@ -82,7 +89,7 @@ impl Acceptor {
         let (clients, identity) = (settings.clients.clone(), settings.identity.clone());
         let authorities = clients.as_ref().and_then(|clients| clients.authorities.clone());
         let revoked = clients.and_then(|clients| clients.revoked);
-        let certificates = std::iter::once(identity.certificate).chain(authorities).collect();
+        let certificates = Certificates { chain: Some(identity.certificate), authorities };
         let others = std::iter::once(identity.key).chain(revoked).collect();
         Ok(Self { live: Live::new(certificates, others, move || settings.read())? })
     }
@@ -94,16 +101,23 @@ impl Acceptor {
         io: T,
     ) -> Result<Accepted<T>, (Refusal, T)> {
         let side = self.live.current();
-        let accepting = TlsAcceptor::from(Arc::clone(&side.config)).accept(io).into_fallible();
-        let io = explained(accepting, End::Client).await.map_err(|(mut refusal, io)| {
-            if refusal.cause == Cause::RefusedByOther {
-                refusal.text = format!("{refusal} ({})", side.own);
+        let (io, hello) = Greeted::read(io).await;
+        let checks = Checks::new(side.trust.clone(), End::Client, None);
+        let config = match side.config(hello, Arc::clone(&checks)) {
+            Ok(config) => Arc::new(config),
+            Err(error) => {
+                return Err((Refusal::new(Cause::Protocol, error.to_string()), io.into_inner()));
             }
-            (refusal, io)
+        };
+        let accepted = TlsAcceptor::from(config).accept(io).into_fallible().await;
+        let found = checks.take_found();
+        let mut io = accepted.map_err(|(error, io)| {
+            (found.refusal.unwrap_or_else(|| side.explain(&error)), io.into_inner())
         })?;
+        io.get_mut().0.settle();
         let certificates = io.get_ref().1.peer_certificates();
         let client = certificates.and_then(|chain| Certificate::parse(chain.first()?));
-        Ok(Accepted { io, client })
+        Ok(Accepted { io, client, warnings: found.warnings })
     }
 
     /// Reads the files again if they have changed. New connections then use them.
@@ -115,15 +129,23 @@ impl Acceptor {
     #[must_use]
     pub fn is_separate_from(&self, other: &Self) -> bool {
         let (own, other) = (self.live.current(), other.live.current());
-        let (own, other) = (&own.authorities, &other.authorities);
-        let is_shared = |own: &Certificate| other.iter().any(|other| own.is_related_to(other));
-        !own.is_empty() && !other.is_empty() && !own.iter().any(is_shared)
+        let (Some(own), Some(other)) = (&own.trust, &other.trust) else { return false };
+        let is_shared = |own: &Trusted| {
+            other.authorities.iter().any(|other| own.certificate.is_related_to(&other.certificate))
+        };
+        !own.authorities.iter().any(is_shared)
     }
 
     /// When the server's certificates and those of the authorities expire.
     #[must_use]
     pub fn expiries(&self) -> Vec<Expiry> {
-        self.live.expiries()
+        self.live.findings().expiries
+    }
+
+    /// The warnings about the server's certificates and those of the authorities.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.live.findings().warnings
     }
 }
 
@@ -135,33 +157,55 @@ impl fmt::Debug for Acceptor {
 
 impl ServerSettings {
     fn read(&self) -> Result<Side, FileError> {
-        let about_file = |reason: String| self.identity.certificate.error(reason);
         let key = self.identity.load()?;
         let own = key.cert.first().and_then(|der| Certificate::parse(der));
         let own = own.map_or_else(String::new, |own| {
             format!("it was signed by {}, for {}", own.issuer, own.names().join(", "))
         });
-        let builder = ServerConfig::builder_with_provider(self.protocol.provider())
-            .with_protocol_versions(&self.protocol.versions())
-            .map_err(|error| about_file(error.to_string()))?;
-        let checks = self.clients.as_ref().map(Clients::read).transpose()?;
-        let authorities = checks.iter().flat_map(ClientChecks::authorities).cloned().collect();
-        let builder = match checks {
-            None => builder.with_client_cert_verifier(Arc::new(NoClientAuth)),
-            Some(checks) => builder.with_client_cert_verifier(Arc::new(checks)),
+        let trust = self.clients.as_ref().map(Clients::read).transpose()?.map(Arc::new);
+        Ok(Side { key, protocol: self.protocol.clone(), own, trust })
+    }
+}
+
+impl Side {
+    /// The library's settings for one client.
+    fn config(&self, hello: Hello, checks: Arc<Checks>) -> Result<ServerConfig, rustls::Error> {
+        let mut provider = CryptoProvider::clone(&self.protocol.provider());
+        provider.kx_groups = match hello.has_cheap_group {
+            true => CHEAP_GROUPS.to_vec(),
+            false => [&COSTLY_GROUPS[..], &HYBRID_GROUPS].concat(),
         };
-        let mut config = builder.with_cert_resolver(Arc::new(Always(key)));
+        if hello.hides_name {
+            provider.cipher_suites = provider.cipher_suites.into_iter().map(revealing).collect();
+        }
+        let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(&self.protocol.versions())?
+            .with_client_cert_verifier(checks)
+            .with_cert_resolver(Arc::new(Always(Arc::clone(&self.key))));
         config.alpn_protocols = ALPN.map(<[u8]>::to_vec).to_vec();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Side { config: Arc::new(config), own, authorities })
+        Ok(config)
+    }
+
+    /// Explains a failed handshake in which the client's certificate was not at fault.
+    fn explain(&self, error: &std::io::Error) -> Refusal {
+        let own = || {
+            own_fault(&self.key.cert, End::Server, self.trust.as_deref())
+                .map_or(Own::Sound, Own::Faulty)
+        };
+        let mut refusal = Refusal::of(error, End::Client, own);
+        if refusal.cause == Cause::RefusedByOther {
+            refusal.text = format!("{refusal} ({})", self.own);
+        }
+        refusal
     }
 }
 
 impl Clients {
-    fn read(&self) -> Result<ClientChecks, FileError> {
+    fn read(&self) -> Result<Trust, FileError> {
         let authorities = Trusted::read(self.authorities.as_ref())?;
         let revoked = self.revoked.as_ref().map_or(Ok(BTreeSet::new()), Source::revoked)?;
-        Ok(ClientChecks::new(authorities, revoked, self.allowed.clone()))
+        Ok(Trust::new(authorities, revoked, self.allowed.clone()))
     }
 }

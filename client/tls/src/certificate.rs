@@ -5,12 +5,8 @@ use std::net::IpAddr;
 use rustls::pki_types::UnixTime;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
-use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::{X509Name, X509Version};
-
-/// The smallest RSA key that the cryptography library accepts, in bits.
-const RSA_BITS_MIN: usize = 2048;
+use x509_parser::x509::X509Name;
 
 /// The owner, the names and the validity of a certificate. Times are seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,21 +31,20 @@ pub struct Certificate {
     pub is_authority: bool,
     /// Whether a server may use it.
     pub for_server: bool,
-    /// Whether its extensions let it vouch for other certificates if it is trusted.
-    may_sign: bool,
     /// The whole names of its owner and of its authority, and its public key, in DER format.
-    subject: Vec<u8>,
+    pub(crate) subject: Vec<u8>,
     signer: Vec<u8>,
     key: Vec<u8>,
-    /// The size of an RSA key, in bits.
-    rsa_bits: Option<usize>,
 }
 
 impl Certificate {
     /// Reads a certificate in DER format.
     #[must_use]
     pub fn parse(der: &[u8]) -> Option<Self> {
-        let (_, read) = X509Certificate::from_der(der).ok()?;
+        X509Certificate::from_der(der).ok().map(|(_, read)| Self::of(&read))
+    }
+
+    pub(crate) fn of(read: &X509Certificate<'_>) -> Self {
         let names = read.subject_alternative_name().ok().flatten();
         let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
         let dns_names = names.iter().filter_map(|name| match name {
@@ -60,19 +55,12 @@ impl Certificate {
             GeneralName::IPAddress(bytes) => address(bytes),
             _ => None,
         });
-        let rsa_bits = match read.public_key().parsed() {
-            Ok(PublicKey::RSA(key)) => Some(key.key_size()),
-            _ => None,
-        };
         let organizations = read.subject().iter_organization();
         let organizations = organizations.filter_map(|name| name.as_str().ok().map(str::to_owned));
-        // Version 1 has no extensions, so it cannot be marked as an authority.
-        let may_sign = (read.is_ca() || read.version() == X509Version::V1)
-            && read.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
         let usages = read.extended_key_usage();
         let for_server =
             usages.is_ok_and(|it| it.is_none_or(|it| it.value.server_auth || it.value.any));
-        Some(Self {
+        Self {
             common_name: common_name(read.subject()).unwrap_or_default(),
             organizations: organizations.collect(),
             dns_names: dns_names.collect(),
@@ -83,12 +71,10 @@ impl Certificate {
             not_after: read.validity().not_after.timestamp(),
             is_authority: read.is_ca(),
             for_server,
-            may_sign,
             subject: read.subject().as_raw().to_vec(),
             signer: read.issuer().as_raw().to_vec(),
             key: read.public_key().raw.to_vec(),
-            rsa_bits,
-        })
+        }
     }
 
     /// All names and addresses for which it is valid, as text.
@@ -109,28 +95,25 @@ impl Certificate {
         }
     }
 
-    /// Whether it is valid for a host name or an address. A `*` stands for one label.
+    /// Whether it is valid for a host name or an address. A first label `*` stands for one label.
     #[must_use]
     pub fn is_valid_for(&self, host: &str) -> bool {
-        if let Ok(host) = host.parse::<IpAddr>() {
+        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        if let Ok(host) = bare.parse::<IpAddr>() {
             return self.addresses.iter().any(|own| own.to_canonical() == host.to_canonical());
         }
-        let host = host.trim_end_matches('.');
+        // As in Go, anything but a host name must be in the certificate letter by letter.
+        let Some(host) =
+            Some(host.strip_suffix('.').unwrap_or(host)).filter(|host| is_host_name(host))
+        else {
+            return !matches!(host, "" | ".")
+                && self.dns_names.iter().any(|name| name.eq_ignore_ascii_case(host));
+        };
         let domain = host.split_once('.').map(|(_, domain)| domain);
         self.dns_names.iter().any(|name| match name.strip_prefix("*.") {
             Some(own) => domain.is_some_and(|domain| domain.eq_ignore_ascii_case(own)),
             None => name.eq_ignore_ascii_case(host),
         })
-    }
-
-    /// Whether its dates include this time.
-    pub(crate) fn is_valid_at(&self, now: i64) -> bool {
-        (self.not_before..=self.not_after).contains(&now)
-    }
-
-    /// Whether it vouches for the certificates that it signed, if it is trusted.
-    pub(crate) fn vouches_at(&self, now: i64) -> bool {
-        self.may_sign && self.is_valid_at(now)
     }
 
     /// Whether it names the owner of `other` as its authority. The signature is not checked.
@@ -144,14 +127,6 @@ impl Certificate {
             true => self.key == other.key,
             false => self.names_as_signer(other) || other.names_as_signer(self),
         }
-    }
-
-    /// Why the cryptography library refuses its key, if it does.
-    pub(crate) fn weakness(&self) -> Option<String> {
-        let bits = self.rsa_bits.filter(|bits| *bits < RSA_BITS_MIN)?;
-        Some(format!(
-            "an RSA key of {bits} bits; at least {RSA_BITS_MIN} are needed: issue it again with a new key"
-        ))
     }
 }
 
@@ -170,7 +145,13 @@ fn common_name(name: &X509Name<'_>) -> Option<String> {
     }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn is_host_name(host: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    host.split('.')
+        .all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed))
+}
+
+pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

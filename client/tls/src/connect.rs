@@ -1,7 +1,9 @@
 //! The client's side of TLS.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, IoSlice};
+use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,12 +18,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::certificate::Certificate;
-use crate::files::{FileError, Identity, Source, Trusted};
-use crate::live::{Expiry, Live, Refreshed};
+use crate::chain::{Trusted, Warning};
+use crate::files::{FileError, Identity, Source};
+use crate::live::{Certificates, Expiry, Live, Refreshed};
 use crate::protocol::Protocol;
-use crate::refusal::{Cause, End, Refusal, explained};
-use crate::verify::Allowed;
-use crate::verify::{NoChecks, ServerChecks};
+use crate::refusal::{End, Own, Refusal};
+use crate::verify::{Allowed, Checks, Trust, own_fault};
 
 /// How a client identifies itself, and which servers it accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,8 +44,18 @@ pub struct ClientSettings {
 
 /// Makes encrypted connections.
 pub struct Connector {
-    live: Live<ClientConfig>,
+    live: Live<Side>,
     server_name: Option<String>,
+}
+
+/// The settings that a connector makes from its files.
+#[derive(Debug)]
+struct Side {
+    /// Each connection puts its own checks into a copy.
+    config: ClientConfig,
+    key: Option<Arc<CertifiedKey>>,
+    /// `None` if any server is accepted.
+    trust: Option<Arc<Trust>>,
 }
 
 /// Presents the same certificate to every server that asks for one.
@@ -69,7 +81,8 @@ impl Connector {
     pub fn new(settings: ClientSettings) -> Result<Self, FileError> {
         let identity = settings.identity.clone();
         let (certificate, key) = identity.map(|own| (own.certificate, own.key)).unzip();
-        let certificates = certificate.into_iter().chain(settings.authorities.clone()).collect();
+        let certificates =
+            Certificates { chain: certificate, authorities: settings.authorities.clone() };
         let server_name = settings.server_name.clone();
         let live = Live::new(certificates, key.into_iter().collect(), move || settings.read())?;
         Ok(Self { live, server_name })
@@ -82,15 +95,19 @@ impl Connector {
         io: T,
     ) -> Result<Encrypted<T>, Refusal> {
         let host = self.server_name.as_deref().unwrap_or(host);
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-            Refusal::new(
-                Cause::WrongName,
-                format!("{host:?} is neither a host name nor an address"),
-            )
-        })?;
-        let connecting = TlsConnector::from(self.live.current()).connect(name, io).into_fallible();
-        let connected = explained(connecting, End::Server).await;
-        connected.map(Encrypted).map_err(|(refusal, _io)| refusal)
+        // The library sends no name for an address. The checks have the host as it is.
+        let name = ServerName::try_from(host.to_owned()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let side = self.live.current();
+        let checks = Checks::new(side.trust.clone(), End::Server, Some(host));
+        let mut config = side.config.clone();
+        config.dangerous().set_certificate_verifier(Arc::<Checks>::clone(&checks));
+        match TlsConnector::from(Arc::new(config)).connect(name, io).await {
+            Ok(io) => Ok(Encrypted { io, side }),
+            Err(error) => Err(checks
+                .take_found()
+                .refusal
+                .unwrap_or_else(|| Refusal::of(&error, End::Server, || side.own()))),
+        }
     }
 
     /// Reads the files again if they have changed. New connections then use them.
@@ -101,8 +118,7 @@ impl Connector {
     /// The certificate that servers get from this client.
     #[must_use]
     pub fn certificate(&self) -> Option<Certificate> {
-        let own = self.live.current().client_auth_cert_resolver.resolve(&[], &[])?;
-        Certificate::parse(own.cert.first()?)
+        Certificate::parse(self.live.current().key.as_ref()?.cert.first()?)
     }
 
     /// Whether [`Self::refresh`] can find a change.
@@ -114,7 +130,20 @@ impl Connector {
     /// When the client's certificates and those of the authorities expire.
     #[must_use]
     pub fn expiries(&self) -> Vec<Expiry> {
-        self.live.expiries()
+        self.live.findings().expiries
+    }
+
+    /// The warnings about the client's certificates and those of the authorities.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.live.findings().warnings
+    }
+}
+
+impl Side {
+    fn own(&self) -> Own {
+        let Some(key) = &self.key else { return Own::Missing };
+        own_fault(&key.cert, End::Client, self.trust.as_deref()).map_or(Own::Sound, Own::Faulty)
     }
 }
 
@@ -127,13 +156,16 @@ impl fmt::Debug for Connector {
 /// A connection to a server. An error that holds a [`Refusal`] means that the server refused the client after the
 /// client's part of the handshake, as TLS 1.3 allows. If nothing was read before, the server has processed nothing.
 #[derive(Debug)]
-pub struct Encrypted<T>(TlsStream<T>);
+pub struct Encrypted<T> {
+    io: TlsStream<T>,
+    side: Arc<Side>,
+}
 
 impl<T> Encrypted<T> {
     /// The server's certificate, and those of the authorities that it sent.
     #[must_use]
     pub fn server(&self) -> Vec<Certificate> {
-        let certificates = self.0.get_ref().1.peer_certificates().unwrap_or_default();
+        let certificates = self.io.get_ref().1.peer_certificates().unwrap_or_default();
         certificates.iter().filter_map(|der| Certificate::parse(der)).collect()
     }
 }
@@ -144,9 +176,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<T> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0)
-            .poll_read(context, into)
-            .map_err(|error| Refusal::in_answer(&error).map_or(error, io::Error::from))
+        Pin::new(&mut self.io).poll_read(context, into).map_err(|error| {
+            Refusal::in_answer(&error, || self.side.own()).map_or(error, io::Error::from)
+        })
     }
 }
 
@@ -156,7 +188,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<T> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        Pin::new(&mut self.io).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -164,43 +196,47 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<T> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(context, slices)
+        Pin::new(&mut self.io).poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.io.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.io).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.io).poll_shutdown(context)
     }
 }
 
 impl ClientSettings {
-    fn read(&self) -> Result<ClientConfig, FileError> {
+    fn read(&self) -> Result<Side, FileError> {
         let given = Source::Text(Arc::default());
         let about = self.authorities.as_ref().unwrap_or(&given);
         let builder = ClientConfig::builder_with_provider(self.protocol.provider())
             .with_protocol_versions(&self.protocol.versions())
             .map_err(|error| about.error(error.to_string()))?;
-        let builder = if self.skips_verification {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(NoChecks))
-        } else {
-            let authorities = Trusted::read(self.authorities.as_ref())?;
-            let checks = ServerChecks::new(authorities, self.allowed.clone());
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(checks))
-        };
-        let mut config = match &self.identity {
+        let authorities = (!self.skips_verification)
+            .then(|| Trusted::read(self.authorities.as_ref()))
+            .transpose()?;
+        let trust =
+            authorities.map(|all| Arc::new(Trust::new(all, BTreeSet::new(), self.allowed.clone())));
+        let builder = builder.dangerous().with_custom_certificate_verifier(Checks::new(
+            trust.clone(),
+            End::Server,
+            None,
+        ));
+        let key = self.identity.as_ref().map(Identity::load).transpose()?;
+        let mut config = match key.clone() {
             None => builder.with_no_client_auth(),
-            Some(own) => builder.with_client_cert_resolver(Arc::new(Always(own.load()?))),
+            Some(key) => builder.with_client_cert_resolver(Arc::new(Always(key))),
         };
         // The library speaks HTTP/2 only.
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = Resumption::disabled();
-        Ok(config)
+        Ok(Side { config, key, trust })
     }
 }

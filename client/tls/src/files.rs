@@ -6,15 +6,15 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::RootCertStore;
-use rustls::pki_types::pem::{self, PemObject as _, SectionKind};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use thiserror::Error;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
 use crate::certificate::{Certificate, plain_serial};
-use crate::protocol::provider;
+use crate::chain::{Link, Trusted};
+use crate::crypto::PrivateKey;
+use crate::pem;
 
 /// A file, or its content.
 #[derive(Clone, PartialEq, Eq)]
@@ -32,15 +32,6 @@ pub struct Identity {
     pub certificate: Source,
     /// The private key.
     pub key: Source,
-}
-
-/// A certificate that an end trusts.
-#[derive(Clone, Debug)]
-pub(crate) struct Trusted {
-    pub(crate) der: CertificateDer<'static>,
-    pub(crate) certificate: Certificate,
-    /// Its name and its key, which is all that the TLS library keeps.
-    pub(crate) anchor: TrustAnchor<'static>,
 }
 
 /// Why a file cannot be used, in one line that names it.
@@ -84,36 +75,46 @@ impl Source {
         Ok(bytes)
     }
 
-    /// The certificates in the file.
+    fn blocks(
+        &self,
+        bytes: &[u8],
+        is_wanted: fn(&str) -> bool,
+    ) -> Result<Vec<(String, Vec<u8>)>, FileError> {
+        pem::blocks(bytes, is_wanted).map_err(|error| self.error(error.to_string()))
+    }
+
+    /// The certificates in the file. As among etcd's authorities, they may have OpenSSL's other labels, unless OpenSSL has
+    /// appended its own settings.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
-        let bytes = self.read()?;
-        let all = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
-        let all = all.map_err(|error| self.error(broken(&error)))?;
+        let is_wanted = |label: &str| {
+            ["CERTIFICATE", "TRUSTED CERTIFICATE", "X509 CERTIFICATE"].contains(&label)
+        };
+        let mut all = self.blocks(&self.read()?, is_wanted)?;
+        all.retain(|(label, der)| {
+            label == "CERTIFICATE" || matches!(X509Certificate::from_der(der), Ok(([], _)))
+        });
         if all.is_empty() {
             return Err(self.error("the file has no certificate in PEM format"));
         }
-        Ok(all)
+        Ok(all.into_iter().map(|(_, der)| der.into()).collect())
     }
 
-    /// The authorities in the file, each of them usable.
     fn authorities(&self) -> Result<Vec<Trusted>, FileError> {
         let all = self.certificates()?.into_iter().map(Trusted::new);
-        all.collect::<Result<_, _>>().map_err(|error| {
-            self.error(format!("a certificate of the file cannot be used: {error}"))
-        })
+        all.collect::<Option<_>>().ok_or_else(|| self.error("a certificate of the file is damaged"))
     }
 
-    fn private_key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
+    fn private_key(&self) -> Result<PrivateKey, FileError> {
         let bytes = self.read()?;
-        PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
-            let is_encrypted = contains(&bytes, b"ENCRYPTED");
-            self.error(match error {
-                _ if is_encrypted => {
-                    "the key is encrypted: decrypt it with `openssl pkey -in FILE -out NEW_FILE`"
-                        .to_owned()
-                }
-                pem::Error::NoItemsFound => "the file has no private key in PEM format".to_owned(),
-                error => broken(&error),
+        let all = self.blocks(&bytes, |label| label.ends_with("PRIVATE KEY"))?;
+        let (label, der) =
+            all.first().ok_or_else(|| self.error("the file has no private key in PEM format"))?;
+        let is_encrypted = label.starts_with("ENCRYPTED")
+            || String::from_utf8_lossy(&bytes).contains("4,ENCRYPTED");
+        PrivateKey::read(der).ok_or_else(|| {
+            self.error(match is_encrypted {
+                true => "the key is encrypted: decrypt it with `openssl pkey -in FILE -out NEW_FILE`",
+                false => "the key is damaged, or is neither RSA, nor ECDSA on a named curve of NIST, nor Ed25519",
             })
         })
     }
@@ -121,14 +122,8 @@ impl Source {
     /// The serial numbers of the revoked certificates. The file has one or more lists in PEM format, or one in DER.
     pub fn revoked(&self) -> Result<BTreeSet<Vec<u8>>, FileError> {
         let bytes = self.read()?;
-        let sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(&bytes);
-        let sections = sections.collect::<Result<Vec<_>, _>>();
-        let mut lists: Vec<Vec<u8>> = sections
-            .map_err(|error| self.error(broken(&error)))?
-            .into_iter()
-            .filter(|(kind, _)| *kind == SectionKind::Crl)
-            .map(|(_, list)| list)
-            .collect();
+        let lists = self.blocks(&bytes, |label| label == "X509 CRL")?;
+        let mut lists: Vec<_> = lists.into_iter().map(|(_, list)| list).collect();
         if lists.is_empty() {
             lists.push(bytes);
         }
@@ -154,12 +149,8 @@ impl fmt::Debug for Source {
 }
 
 impl Trusted {
-    fn new(der: CertificateDer<'static>) -> Result<Self, rustls::Error> {
-        let mut store = RootCertStore::empty();
-        store.add(der.clone())?;
-        let read = Certificate::parse(&der).zip(store.roots.pop());
-        let (certificate, anchor) = read.ok_or(rustls::CertificateError::BadEncoding)?;
-        Ok(Self { der, certificate, anchor })
+    fn new(der: CertificateDer<'static>) -> Option<Self> {
+        Some(Self { certificate: Certificate::parse(&der)?, der: der.to_vec() })
     }
 
     /// The authorities in a file; without one, those of the operating system.
@@ -168,7 +159,7 @@ impl Trusted {
             return file.authorities();
         }
         let found = rustls_native_certs::load_native_certs().certs;
-        let usable: Vec<Self> = found.into_iter().flat_map(Self::new).collect();
+        let usable: Vec<Self> = found.into_iter().filter_map(Self::new).collect();
         if usable.is_empty() {
             let name = "the certificates of the operating system".to_owned();
             let reason = "there are none: install ca-certificates, or name a file with authorities"
@@ -188,26 +179,17 @@ impl Identity {
     /// Reads both files and checks that they belong together.
     pub(crate) fn load(&self) -> Result<Arc<CertifiedKey>, FileError> {
         let chain = self.certificate.certificates()?;
-        let certificate = chain.first().and_then(|first| Certificate::parse(first));
-        let certificate =
-            certificate.ok_or_else(|| self.certificate.error("the certificate is damaged"))?;
-        if let Some(weakness) = certificate.weakness() {
-            return Err(self.certificate.error(format!("the certificate has {weakness}")));
-        }
+        let first = chain.first().and_then(|first| Link::read(first));
+        let first = first.ok_or_else(|| self.certificate.error("the certificate is damaged"))?;
+        let public =
+            first.key().map_err(|why| self.certificate.error(format!("the certificate {why}")))?;
         let key = self.key.private_key()?;
-        let key = provider().key_provider.load_private_key(key).map_err(|_| {
-            self.key.error(
-                "this kind of key is not supported: use RSA with at least 2048 bits, ECDSA with P-256 or P-384, or \
-                 Ed25519",
-            )
-        })?;
-        let certified = CertifiedKey::new(chain, key);
-        match certified.keys_match() {
-            Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) => {
-                Err(self.key.error(format!("the key does not belong to {:?}", self.certificate)))
-            }
-            _ => Ok(Arc::new(certified)),
+        if !key.belongs_to(&public) {
+            return Err(self
+                .key
+                .error(format!("the key does not belong to {:?}", self.certificate)));
         }
+        Ok(Arc::new(CertifiedKey::new(chain, Arc::new(key))))
     }
 }
 
@@ -220,12 +202,4 @@ impl Certificate {
         });
         all.collect()
     }
-}
-
-fn broken(error: &pem::Error) -> String {
-    format!("the file is broken or not complete: {error}")
-}
-
-fn contains(bytes: &[u8], word: &[u8]) -> bool {
-    bytes.windows(word.len()).any(|window| window == word)
 }

@@ -2,6 +2,7 @@
 //!
 //! - [`Acceptor`] and [`Connector`] make encrypted connections. Certificates, keys and lists come from files that may
 //!   change at any time ([`Acceptor::refresh`]): new connections then use the new files, all of them or none.
+//! - Certificates are accepted and refused as by Go, in which etcd is written. A weak one gets a [`Warning`].
 //! - A failed handshake is a [`Refusal`]: its cause, and a sentence that says what to do.
 //! - [`Certificate`] has the owner, the names and the validity of a certificate.
 //!
@@ -10,13 +11,17 @@
 
 mod accept;
 mod certificate;
+mod chain;
 mod connect;
+mod crypto;
 mod files;
 mod greeting;
+mod hello;
 #[cfg(feature = "issue")]
 pub mod issue;
 mod live;
 pub mod p521;
+mod pem;
 mod protocol;
 mod refusal;
 mod verify;
@@ -27,9 +32,11 @@ mod tests;
 
 pub use crate::accept::{Accepted, Acceptor, Clients, ServerSettings};
 pub use crate::certificate::{Certificate, date, now};
+pub use crate::chain::Warning;
 pub use crate::connect::{ClientSettings, Connector, Encrypted};
 pub use crate::files::{FileError, Identity, Source};
 pub use crate::greeting::Greeting;
+pub use crate::hello::Greeted;
 pub use crate::live::{Expiry, Refreshed};
 pub use crate::protocol::{Protocol, ProtocolError, Version};
 pub use crate::refusal::{Cause, Refusal};

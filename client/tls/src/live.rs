@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use crate::certificate::Certificate;
+use crate::chain::{Link, Trusted, Warning};
 use crate::files::{FileError, Source};
 
 /// When the certificates of a file expire.
@@ -33,11 +33,25 @@ pub enum Refreshed {
 pub(crate) struct Live<T> {
     current: RwLock<Arc<T>>,
     make: Box<dyn Fn() -> Result<T, FileError> + Send + Sync>,
-    certificates: Vec<Source>,
-    expiries: Mutex<Vec<Expiry>>,
+    certificates: Certificates,
+    findings: Mutex<Findings>,
     files: Vec<PathBuf>,
     /// The state of the files when they were last read.
     seen: Mutex<Vec<Option<Stamp>>>,
+}
+
+/// The files with the certificates of an end.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Certificates {
+    pub(crate) chain: Option<Source>,
+    pub(crate) authorities: Option<Source>,
+}
+
+/// The findings about the certificates in use.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) expiries: Vec<Expiry>,
+    pub(crate) warnings: Vec<Warning>,
 }
 
 /// Differs as soon as a file was written, replaced, or reached through another link.
@@ -50,20 +64,20 @@ struct Stamp {
 }
 
 impl<T> Live<T> {
-    /// Makes the value. `certificates` are the files whose expiry matters; `others` are read, too.
+    /// Makes the value. `others` are the further files that it is made from.
     pub(crate) fn new(
-        certificates: Vec<Source>,
+        certificates: Certificates,
         others: Vec<Source>,
         make: impl Fn() -> Result<T, FileError> + Send + Sync + 'static,
     ) -> Result<Self, FileError> {
-        let all = certificates.iter().chain(&others);
+        let all = certificates.chain.iter().chain(&certificates.authorities).chain(&others);
         let files: Vec<PathBuf> =
             all.filter_map(|source| source.path().map(ToOwned::to_owned)).collect();
         // Taken before the files are read, so that a later change is noticed.
         let seen = Mutex::new(stamps(&files));
         let current = RwLock::new(Arc::new(make()?));
-        let expiries = Mutex::new(expiries(&certificates));
-        Ok(Self { current, make: Box::new(make), certificates, expiries, files, seen })
+        let findings = Mutex::new(certificates.examine());
+        Ok(Self { current, make: Box::new(make), certificates, findings, files, seen })
     }
 
     pub(crate) fn current(&self) -> Arc<T> {
@@ -85,28 +99,42 @@ impl<T> Live<T> {
         match (self.make)() {
             Ok(made) => {
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(made);
-                *self.expiries.lock().unwrap_or_else(PoisonError::into_inner) =
-                    expiries(&self.certificates);
+                *self.findings.lock().unwrap_or_else(PoisonError::into_inner) =
+                    self.certificates.examine();
                 Refreshed::Replaced
             }
             Err(error) => Refreshed::Failed(error),
         }
     }
 
-    /// When the certificates in use expire.
-    pub(crate) fn expiries(&self) -> Vec<Expiry> {
-        self.expiries.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn findings(&self) -> Findings {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-fn expiries(certificates: &[Source]) -> Vec<Expiry> {
-    let expiry = |source: &Source| {
-        let certificates = Certificate::read(source).ok()?;
-        let ends = certificates.iter().map(|one| one.not_after);
-        let not_after = if certificates.first()?.is_authority { ends.max() } else { ends.min() }?;
-        Some(Expiry { file: source.path()?.to_owned(), not_after })
-    };
-    certificates.iter().filter_map(expiry).collect()
+impl Certificates {
+    fn examine(&self) -> Findings {
+        let own =
+            self.chain.as_ref().and_then(|chain| chain.certificates().ok()).unwrap_or_default();
+        let own: Vec<_> = own.iter().filter_map(|der| Link::read(der)).collect();
+        let trusted = self
+            .authorities
+            .as_ref()
+            .and_then(|file| Trusted::read(Some(file)).ok())
+            .unwrap_or_default();
+        let trusted: Vec<_> = trusted.iter().filter_map(|one| Link::read(&one.der)).collect();
+        let end = |link: &Link<'_>| link.certificate.not_after;
+        let ends = [
+            (&self.chain, own.iter().map(end).min()),
+            (&self.authorities, trusted.iter().map(end).max()),
+        ];
+        let expiries = ends.into_iter().filter_map(|(source, not_after)| {
+            Some(Expiry { file: source.as_ref()?.path()?.to_owned(), not_after: not_after? })
+        });
+        let warnings = own.iter().chain(&trusted).flat_map(Link::warnings);
+        let warnings = warnings.chain(own.first().and_then(Link::warnings_as_first));
+        Findings { expiries: expiries.collect(), warnings: warnings.collect() }
+    }
 }
 
 fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {
@@ -129,7 +157,7 @@ mod tests {
         fs::write(&path, "1").unwrap();
         let source = Source::File(path.clone());
         let read = path.clone();
-        let live = Live::new(Vec::new(), vec![source.clone()], move || {
+        let live = Live::new(Certificates::default(), vec![source.clone()], move || {
             let text = fs::read_to_string(&read).unwrap_or_default();
             text.parse::<u32>().map_err(|_| source.error("no number"))
         });

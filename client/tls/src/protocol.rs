@@ -6,7 +6,7 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
 use thiserror::Error;
 
-use crate::p521;
+use crate::crypto::{CHEAP_GROUPS, COSTLY_GROUPS};
 
 /// A version of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,8 +136,14 @@ impl Protocol {
         if chosen.is_empty() && !weak.is_empty() {
             return Err(ProtocolError::NoSuite);
         }
+        // A list with only suites of TLS 1.3 leaves none for TLS 1.2.
+        let oldest =
+            if chosen.is_empty() && !suites.is_empty() { Version::Tls13 } else { versions.0 };
+        if oldest > versions.1 {
+            return Err(ProtocolError::NoSuite);
+        }
         let suites = Some(chosen).filter(|chosen| !chosen.is_empty());
-        Ok((Self { oldest: versions.0, newest: versions.1, suites }, weak))
+        Ok((Self { oldest, newest: versions.1, suites }, weak))
     }
 
     pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
@@ -176,16 +182,14 @@ impl Version {
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| {
-        // The library would prefer key exchange with P-384, which takes ten times as long. Every client must have P-256
-        // (RFC 8446, 9.1).
-        let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
-        Arc::new(p521::added_to(CryptoProvider { kx_groups, ..default_provider() }))
+        let kx_groups = [CHEAP_GROUPS, COSTLY_GROUPS].concat();
+        Arc::new(CryptoProvider { kx_groups, ..default_provider() })
     }))
 }
 
 #[expect(
     deprecated,
-    reason = "it lacks key exchange that withstands quantum computers; the library that has it needs CMake to build"
+    reason = "it lacks the key exchanges that withstand quantum computers, which `HYBRID_GROUPS` adds"
 )]
 fn default_provider() -> CryptoProvider {
     ring::default_provider()
@@ -214,6 +218,8 @@ mod tests {
         assert_eq!(error("", "", &["x"]), "unexpected TLS cipher suite \"x\"");
         assert!(error("TLS1.3", "", &[SUITES[0].0]).contains("only TLS1.3"));
         assert!(error("", "", &["TLS_RSA_WITH_AES_128_CBC_SHA"]).contains(SUITES[5].0));
+        assert_eq!(parse("", "", &["TLS_AES_128_GCM_SHA256"]), parse("TLS1.3", "", &[]));
+        assert!(error("", "TLS1.2", &["TLS_AES_128_GCM_SHA256"]).contains(SUITES[5].0));
     }
 
     #[test]

@@ -1,11 +1,8 @@
 //! Why a connection was refused, in words that tell what to do.
 
-use std::cell::RefCell;
-use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::pin;
 
-use rustls::{AlertDescription, InvalidMessage};
+use rustls::{AlertDescription, InvalidMessage, PeerIncompatible};
 use thiserror::Error;
 
 /// The kind of a refusal, for metrics.
@@ -58,6 +55,16 @@ pub(crate) enum End {
     Server,
 }
 
+/// The knowledge of an end about its own certificate, which explains the other end's alerts.
+pub(crate) enum Own {
+    /// It has none.
+    Missing,
+    /// It has this fault.
+    Faulty(Refusal),
+    /// It has no fault that this end can see.
+    Sound,
+}
+
 impl Cause {
     /// The value of the metrics' label.
     #[must_use]
@@ -97,20 +104,20 @@ impl Refusal {
     }
 
     /// The refusal in an error of a connection, if it is one.
-    pub(crate) fn in_answer(error: &io::Error) -> Option<Self> {
+    pub(crate) fn in_answer(error: &io::Error, own: impl FnOnce() -> Own) -> Option<Self> {
         match error.get_ref()?.downcast_ref::<rustls::Error>()? {
-            rustls::Error::AlertReceived(alert) => Self::by_alert(*alert, End::Server),
+            rustls::Error::AlertReceived(alert) => Self::by_alert(*alert, End::Server, own()),
             _ => None,
         }
     }
 
     /// Explains a failed handshake with the other end.
-    fn of(error: &io::Error, other: End) -> Self {
+    pub(crate) fn of(error: &io::Error, other: End, own: impl FnOnce() -> Own) -> Self {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         let name = other.name();
         let (cause, text) = match inner {
             Some(rustls::Error::AlertReceived(alert)) => {
-                return Self::by_alert(*alert, other).unwrap_or_else(|| {
+                return Self::by_alert(*alert, other, own()).unwrap_or_else(|| {
                     Self::new(Cause::Broken, format!("the {name} ended the handshake: {alert:?}"))
                 });
             }
@@ -124,11 +131,32 @@ impl Refusal {
                 Cause::Plaintext,
                 format!("the {name} does not speak TLS on this port: use http instead of https"),
             ),
+            Some(rustls::Error::InvalidMessage(InvalidMessage::HandshakePayloadTooLarge)) => (
+                Cause::BadCertificate,
+                format!(
+                    "the {name} sent a handshake message of more than 64 KiB: its certificates are too large"
+                ),
+            ),
+            Some(rustls::Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon)) => (
+                Cause::Protocol,
+                format!(
+                    "the {name} offers none of the key exchanges X25519, P-256, P-384 and P-521, alone or with ML-KEM"
+                ),
+            ),
+            Some(rustls::Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon)) => {
+                (
+                    Cause::Protocol,
+                    format!("the {name} accepts no signature that the key of this end can make"),
+                )
+            }
+            Some(rustls::Error::PeerMisbehaved(reason)) => {
+                (Cause::Protocol, format!("the {name} breaks the rules of TLS ({reason:?})"))
+            }
             Some(rustls::Error::PeerIncompatible(reason)) => (
                 Cause::Protocol,
                 format!(
                     "the {name} has no version or cipher suite of TLS in common with this end ({reason:?}): TLS 1.2 \
-                     with ECDHE is the least that works, if this end's settings do not ask for more"
+                     with ECDHE and with AES-GCM or ChaCha20 is the least that works, if this end's settings do not ask for more"
                 ),
             ),
             Some(rustls::Error::NoApplicationProtocol) => {
@@ -141,42 +169,48 @@ impl Refusal {
     }
 
     /// Explains the alert with which the other end refused this end; `None` if it is about something else.
-    fn by_alert(alert: AlertDescription, other: End) -> Option<Self> {
-        let (name, own) = match other {
+    fn by_alert(alert: AlertDescription, other: End, own: Own) -> Option<Self> {
+        use AlertDescription as Alert;
+        let (name, certificate) = match other {
             End::Client => ("client", "this server's certificate"),
             End::Server => ("server", "the client certificate"),
         };
-        let why = match alert {
-            AlertDescription::CertificateRequired => {
-                return Some(Self::new(
-                    Cause::NoCertificate,
-                    format!("the {name} demands a client certificate"),
-                ));
+        let why = match (alert, own) {
+            // Before TLS 1.3, there is no alert of its own for this.
+            (Alert::CertificateRequired, _) | (Alert::BadCertificate, Own::Missing) => {
+                return Some(Self::new(Cause::NoCertificate, format!("the {name} demands a client certificate")));
             }
-            AlertDescription::HandshakeFailure
-            | AlertDescription::ProtocolVersion
-            | AlertDescription::InsufficientSecurity => {
-                return Some(Self::new(
-                    Cause::Protocol,
-                    format!(
-                        "the {name} accepts no version or cipher suite of this end ({alert:?})"
-                    ),
-                ));
+            (Alert::HandshakeFailure | Alert::ProtocolVersion | Alert::InsufficientSecurity, own) => {
+                let is_possible = alert == Alert::HandshakeFailure && matches!(own, Own::Missing);
+                let or = if is_possible { ", or demands a client certificate" } else { "" };
+                let text = format!("the {name} accepts no version or cipher suite of this end ({alert:?}){or}");
+                return Some(Self::new(Cause::Protocol, text));
             }
-            AlertDescription::UnknownCA => "it does not trust the authority that signed it",
-            AlertDescription::CertificateExpired => "it has expired, or the clocks differ",
-            AlertDescription::CertificateRevoked => "it was revoked",
-            AlertDescription::BadCertificate
-            | AlertDescription::CertificateUnknown
-            | AlertDescription::UnsupportedCertificate
-            | AlertDescription::AccessDenied
-            | AlertDescription::DecryptError => match other {
-                End::Client => "its authority is unknown there, or it is for another name",
-                End::Server => "the server's log has the reason",
-            },
+            (Alert::CertificateRevoked, _) => "it was revoked".to_owned(),
+            (Alert::AccessDenied, _) => "its owner is not among the allowed ones".to_owned(),
+            (Alert::CertificateExpired, Own::Faulty(fault)) if fault.cause == Cause::Expired => {
+                format!("it has expired: {fault}")
+            }
+            (
+                Alert::CertificateExpired
+                | Alert::UnknownCA
+                | Alert::BadCertificate
+                | Alert::CertificateUnknown
+                | Alert::UnsupportedCertificate
+                | Alert::DecryptError,
+                Own::Faulty(fault),
+            ) => fault.text,
+            (Alert::CertificateExpired, _) => "it or its authority has expired by the clock there".to_owned(),
+            (Alert::UnknownCA, _) => "it does not trust the authority that signed it".to_owned(),
+            (Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate | Alert::DecryptError, _) => {
+                match other {
+                    End::Client => "the client's error has the reason; most often its authority is unknown there, or it is for another name".to_owned(),
+                    End::Server => "the server's log has the reason".to_owned(),
+                }
+            }
             _ => return None,
         };
-        Some(Self::new(Cause::RefusedByOther, format!("the {name} refused {own}: {why}")))
+        Some(Self::new(Cause::RefusedByOther, format!("the {name} refused {certificate}: {why}")))
     }
 }
 
@@ -185,31 +219,4 @@ impl From<Refusal> for io::Error {
     fn from(refusal: Refusal) -> Self {
         Self::new(io::ErrorKind::InvalidData, refusal)
     }
-}
-
-thread_local! {
-    /// Why the last certificate was refused on this thread.
-    static REASON: RefCell<Option<Refusal>> = const { RefCell::new(None) };
-}
-
-/// Notes why a certificate is refused. The TLS library passes on only a code, which lacks names and dates.
-pub(crate) fn note(refusal: Refusal) {
-    REASON.with_borrow_mut(|reason| *reason = Some(refusal));
-}
-
-/// Runs a handshake. If it fails, returns the reason and the connection. A certificate is checked within the poll that
-/// then fails, so the noted reason belongs to this handshake.
-pub(crate) async fn explained<T, I>(
-    handshake: impl Future<Output = Result<T, (io::Error, I)>>,
-    other: End,
-) -> Result<T, (Refusal, I)> {
-    let mut handshake = pin!(handshake);
-    poll_fn(|context| {
-        REASON.with_borrow_mut(Option::take);
-        handshake.as_mut().poll(context).map_err(|(error, io)| {
-            let noted = REASON.with_borrow_mut(Option::take);
-            (noted.unwrap_or_else(|| Refusal::of(&error, other)), io)
-        })
-    })
-    .await
 }

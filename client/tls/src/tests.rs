@@ -3,16 +3,14 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
-use rustls::pki_types::UnixTime;
-use rustls::server::danger::ClientCertVerifier as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::files::Trusted;
+use crate::chain::{Claim, Trusted, verify};
 use crate::issue::{Authority, Issued, Order, self_signed};
-use crate::verify::ClientChecks;
+use crate::refusal::End;
 use crate::{
     Acceptor, Allowed, Cause, Certificate, ClientSettings, Clients, Connector, Identity, Protocol,
     Refreshed, Refusal, ServerSettings, Source,
@@ -252,8 +250,9 @@ fn what_is_wrong_with_a_file_is_said() {
     assert!(fails(&one.certificate[..200], &one.key).contains("not complete"));
     assert!(fails(&one.certificate, "x").contains("no private key"));
     assert!(fails(&one.certificate, &other.key).contains("does not belong"));
-    let encrypted = one.key.replace("PRIVATE", "ENCRYPTED PRIVATE");
-    assert!(fails(&one.certificate, &encrypted).contains("openssl pkey"));
+    let encrypted =
+        "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAQID\n-----END ENCRYPTED PRIVATE KEY-----";
+    assert!(fails(&one.certificate, encrypted).contains("openssl pkey"));
     let missing = Identity::files(Path::new("/no/such.crt"), "/no/such.key").load().unwrap_err();
     assert!(missing.to_string().starts_with("/no/such.crt: No such file"), "{missing}");
 }
@@ -356,12 +355,11 @@ async fn only_a_valid_authority_vouches_for_others() {
 fn an_authority_expires_while_its_file_stays() {
     let authority = Authority::create("ca", 1).unwrap();
     let trusted = Trusted::read(Some(&text(&authority.own().certificate))).unwrap();
-    let checks = ClientChecks::new(trusted, [].into(), Allowed::All);
     let client = text(&authority.issue(&order("client")).unwrap().certificate);
     let client = client.certificates().unwrap().remove(0);
-    let is_valid_after = |days: u64| {
-        let time = Duration::from_secs(UnixTime::now().as_secs() + days * 86_400);
-        checks.verify_client_cert(&client, &[], UnixTime::since_unix_epoch(time)).is_ok()
+    let is_valid_after = |days: i64| {
+        let claim = Claim { owner: End::Client, host: None, now: crate::now() + days * 86_400 };
+        verify(&client, [].into_iter(), &trusted, claim).is_ok()
     };
     assert!(is_valid_after(0) && !is_valid_after(2));
 }
@@ -394,4 +392,45 @@ fn authorities_are_separate_unless_one_is_or_signs_the_other() {
         (format!("{namesake}{own}"), pair.authority.succeed("below", 30).unwrap());
     assert!(is_separate(Some(&namesake)));
     assert!(![None, Some(own), Some(&both), Some(&below)].into_iter().any(is_separate));
+}
+
+#[test]
+fn no_changed_byte_of_a_certificate_passes() {
+    let authority = Authority::create("ca", 30).unwrap();
+    let trusted = Trusted::read(Some(&text(&authority.own().certificate))).unwrap();
+    let der = text(&authority.issue(&order("client")).unwrap().certificate)
+        .certificates()
+        .unwrap()
+        .remove(0);
+    let claim = Claim { owner: End::Client, host: None, now: crate::now() };
+    let passes = |der: &[u8]| verify(der, [].into_iter(), &trusted, claim).is_ok();
+    assert!(passes(&der));
+    // The signed part with its header, and the end of the signature. Nothing signs the envelope around them.
+    let signed = 4..4 + X509Certificate::from_der(&der).unwrap().1.tbs_certificate.as_ref().len();
+    for at in signed.chain(der.len() - 60..der.len()) {
+        let mut changed = der.to_vec();
+        changed[at] ^= 0x10;
+        assert!(!passes(&changed) && !passes(&der[..at]), "byte {at}");
+    }
+}
+
+#[test]
+fn the_search_for_an_authority_is_bounded() {
+    let authority = || Authority::create("ca", 30).unwrap();
+    let der = |pem: &str| text(pem).certificates().unwrap().remove(0);
+    let client = der(&authority().issue(&order("client")).unwrap().certificate);
+    let namesakes = vec![der(&authority().own().certificate); 101];
+    let claim = Claim { owner: End::Client, host: None, now: crate::now() };
+    let refusal = verify(&client, namesakes.iter().map(AsRef::as_ref), &[], claim).unwrap_err();
+    assert!(refusal.text.contains("more than 100 attempts"), "{refusal}");
+}
+
+#[test]
+fn authorities_may_have_the_labels_of_openssl() {
+    let usual = Authority::create("ca", 30).unwrap().own().certificate.clone();
+    for label in ["TRUSTED CERTIFICATE", "X509 CERTIFICATE"] {
+        let other = usual.replace("CERTIFICATE", label);
+        let count = |file: &str| Trusted::read(Some(&text(file))).unwrap().len();
+        assert_eq!((count(&other), count(&format!("{usual}{other}"))), (1, 2), "{label}");
+    }
 }

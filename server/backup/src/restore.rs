@@ -14,12 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use kvd_config::{Config, Invocation};
 use kvd_core::checkpoint::Meta;
 use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId, Revision};
+use kvd_core::limits::COUNTER_MAX;
 use kvd_core::member_id;
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::founding::Founding;
@@ -190,7 +191,10 @@ pub fn write_first_state(
                 data_dir.require(Format::of_rows(table))?;
                 store.put_row(table, &id, &row)?;
             }
-            Piece::Block { id, block } => store.put_block(id, &block)?,
+            Piece::Block { id, block } => {
+                data_dir.require(Format::of_block(&block))?;
+                store.put_block(id, &block)?;
+            }
             Piece::Header { .. } | Piece::End => {}
         }
         Ok(())
@@ -208,6 +212,12 @@ pub fn write_first_state(
         reading.join().unwrap_or_else(|panic| resume_unwind(panic))
     })?;
     let (rows, meta) = founding.finish(members, revisions_skipped)?;
+    // The other half is for the cluster's writes: a snapshot with a revision above the limit cannot be restored.
+    let revision_max = COUNTER_MAX / 2;
+    ensure!(
+        revisions_skipped == 0 || meta.revision.0.unsigned_abs() <= revision_max,
+        "--bump-revision would raise the revision above {revision_max}"
+    );
     rows.into_iter().try_for_each(put)?;
     store.finish(meta.clone())?;
     data_dir.switch(number)?;

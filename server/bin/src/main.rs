@@ -3,6 +3,7 @@
 //! It is a package of its own, so that the services and the tools compile side by side.
 
 use std::ffi::OsString;
+use std::io::{IsTerminal as _, stderr};
 use std::process::ExitCode;
 
 use kvd::Ending;
@@ -20,19 +21,21 @@ fn main() -> ExitCode {
     let program = words.next().unwrap_or_default();
     let args: Vec<String> = words.collect();
     if let Some(code) = kvd_tools::run(&args) {
+        kvd_telemetry::logs::flush();
         return code;
     }
     let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
     match kvd_config::parse(&program, &args, environment, |path| std::fs::read(path)) {
         Ok(Invocation::Print(text)) => say(&text, ExitCode::SUCCESS),
         Ok(Invocation::Serve(config)) => serve(*config),
-        Err(error) => complain(&error.report(), error.exit_code()),
+        Err(error) if stderr().is_terminal() => complain(&error.report(), error.exit_code()),
+        Err(error) => fail(error.report().trim_end(), error.exit_code()),
     }
 }
 
 fn serve(config: Config) -> ExitCode {
     if let Err(error) = kvd_telemetry::logs::install(&config.log) {
-        return complain(&format!("{error}\n"), 1);
+        return fail(&error.to_string(), 1);
     }
     kvd_net::listen::raise_descriptors();
     kvd::process::abort_on_panic();
@@ -42,24 +45,32 @@ fn serve(config: Config) -> ExitCode {
     if config.lock_memory
         && let Err(error) = kvd::process::lock_memory()
     {
-        return complain(&format!("kvd: cannot lock memory: {error}\n"), 1);
+        return fail(&format!("cannot lock memory: {error}"), 1);
     }
     let shutdown = Shutdown::new();
     let served = stop_on_signals(shutdown.clone())
         .map_err(Into::into)
         .and_then(|()| kvd::run(config, shutdown));
-    match served {
+    let ending = match served {
+        Ok(ending) => ending,
+        Err(error) => return fail(&format!("{error:#}"), 1),
+    };
+    kvd_telemetry::logs::flush();
+    match ending {
         // As in etcd, a removed member exits with code 0, because a restart would be useless.
-        Ok(Ending::Stopped | Ending::Removed) => ExitCode::SUCCESS,
-        Ok(Ending::Rebuild) => {
+        Ending::Stopped | Ending::Removed => ExitCode::SUCCESS,
+        Ending::Rebuild => {
             let error = kvd::process::start_again();
-            complain(&format!("kvd: the process could not start itself again: {error}\n"), 1)
-        }
-        // It may hold names that other members have sent.
-        Err(error) => {
-            complain(&(kvd_telemetry::logs::printable(&format!("kvd: {error:#}")) + "\n"), 1)
+            fail(&format!("the process could not start itself again: {error}"), 1)
         }
     }
+}
+
+/// Ends the log with the reason.
+#[track_caller]
+fn fail(reason: &str, code: u8) -> ExitCode {
+    kvd_telemetry::logs::fatal(reason);
+    ExitCode::from(code)
 }
 
 #[expect(clippy::print_stdout, reason = "what was asked for is the program's output")]
@@ -68,7 +79,7 @@ fn say(text: &str, code: ExitCode) -> ExitCode {
     code
 }
 
-#[expect(clippy::print_stderr, reason = "the one line that says why the program ends")]
+#[expect(clippy::print_stderr, reason = "a person who mistyped a flag reads plain text")]
 fn complain(text: &str, code: u8) -> ExitCode {
     eprint!("{text}");
     ExitCode::from(code)

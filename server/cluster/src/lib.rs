@@ -1,12 +1,15 @@
 //! Clusters of local processes: members of kvd, of a real etcd, or of any program that takes etcd's flags.
 //!
 //! A [`Plan`] says how a member is started, and a running [`Member`] can be paused, killed, stopped and started again.
-//! [`start_cluster`] starts all members of a new cluster.
+//! [`start_cluster`] starts all members of a new cluster. Tests and benchmarks make a member sick with a [`disk`] or a
+//! [`forwarder`].
 //!
 //! Promises that a dropped member leaves no process behind, that members of kvd end even if this process is killed, and
 //! that the log of a member is always read, so that the member never waits for a reader. Knows the flags of the
 //! members, and neither their API nor what they store: callers send requests by a client of their own.
 
+pub mod disk;
+pub mod forwarder;
 mod log;
 
 use std::io;

@@ -24,6 +24,7 @@ mod traces;
 mod url;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -69,6 +70,10 @@ pub struct Config {
     pub listen_peer_urls: Vec<Url>,
     /// URLs advertised to other members.
     pub initial_advertise_peer_urls: Vec<String>,
+    /// Whether the operator named these URLs. Otherwise a member that takes over etcd's data keeps the URLs in it.
+    pub names_peer_urls: bool,
+    /// The address from which other members are called; `None` if the system chooses it.
+    pub peer_source: Option<IpAddr>,
     /// Peer URLs of every member of a new cluster, by name.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     /// Distinguishes clusters with the same members.
@@ -139,6 +144,8 @@ pub struct Config {
     pub learners_max: usize,
     /// Lead only while no other voter can.
     pub avoids_leadership: bool,
+    /// Compress large values.
+    pub compresses: bool,
     /// Refuse membership changes that would lose the quorum.
     pub strict_reconfig_check: bool,
     /// Interval between progress notifications on an idle watch.

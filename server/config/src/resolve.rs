@@ -1,7 +1,7 @@
 //! Turns the given values into a [`Config`]: fills in defaults that depend on other values, and checks the combinations
 //! that etcd checks, with etcd's error texts.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,10 +31,18 @@ pub(crate) fn config(
     let log = log::read(given, &mut without_effect)?;
     warnings.extend(Warning::of_all("flags without effect here", &without_effect));
     let name = given.text("name").to_owned();
-    let initial_advertise_peer_urls = texts(&urls(given, "initial-advertise-peer-urls")?);
+    let mut initial_advertise_peer_urls = texts(&urls(given, "initial-advertise-peer-urls")?);
     let mut listen_client_urls = listen_urls(given, "listen-client-urls")?;
     let topology = topology::read(given, &mut listen_client_urls)?;
     let cluster = founding::initial_cluster(given, &name, &initial_advertise_peer_urls);
+    let names_peer_urls = given.has("initial-advertise-peer-urls");
+    // As in etcd, a member that joins need not repeat the URLs with which it was added. RKE2 relies on that.
+    if cluster_state(given)? == ClusterState::Existing
+        && !names_peer_urls
+        && let Some(listed) = cluster.as_ref().ok().and_then(|cluster| cluster.get(&name))
+    {
+        initial_advertise_peer_urls.clone_from(listed);
+    }
     let mut config = Config {
         data_dir: data_dir(given, &name, is_etcd),
         wal_dir: Some(given.text("wal-dir")).filter(|folder| !folder.is_empty()).map(PathBuf::from),
@@ -45,6 +53,7 @@ pub(crate) fn config(
         advertise_client_urls: advertise_client_urls(given)?,
         shared_address: shared::read(given)?,
         listen_peer_urls: listen_urls(given, "listen-peer-urls")?,
+        peer_source: gates::peer_source(given, &initial_advertise_peer_urls, &mut warnings)?,
         founds_nothing: cluster.as_ref().err().cloned(),
         initial_cluster: cluster.unwrap_or_default(),
         initial_cluster_token: given.text("initial-cluster-token").to_owned(),
@@ -79,11 +88,13 @@ pub(crate) fn config(
         connections: connections(given)?,
         learners_max: learners_max(given)?,
         avoids_leadership: given.bool("avoid-leadership"),
+        compresses: given.bool("compress-values"),
         strict_reconfig_check: given.bool("strict-reconfig-check"),
         watch_progress_interval: watch_progress_interval(given)?,
         log,
         traces: traces::read(given, &name)?,
         initial_advertise_peer_urls,
+        names_peer_urls,
         name,
         warnings,
     };
@@ -130,7 +141,7 @@ fn refuse_unserved(given: &Given, without_effect: &mut Vec<String>) -> Result<()
             }
         }
     }
-    gates::check(given, without_effect)
+    Ok(())
 }
 
 /// Whether a value equals the default, even if spelled differently.
@@ -165,16 +176,8 @@ fn advertise_client_urls(given: &Given) -> Result<Vec<String>, ConfigError> {
 /// URLs to listen on, without duplicates. They must be addresses, not names.
 fn listen_urls(given: &Given, name: &str) -> Result<Vec<Url>, ConfigError> {
     let mut urls = urls(given, name)?;
-    let mut seen = BTreeMap::new();
-    for url in &urls {
-        let scheme = *seen.entry((url.bound_host().to_owned(), url.port)).or_insert(url.scheme);
-        if scheme != url.scheme {
-            return Err(invalid(format!(
-                "--{name}: {url} is given with {scheme}, too: a port either encrypts all connections or none"
-            )));
-        }
-    }
-    urls.retain(|url| seen.remove(&(url.bound_host().to_owned(), url.port)).is_some());
+    let mut seen = BTreeSet::new();
+    urls.retain(|url| seen.insert((url.bound_host().to_owned(), url.port, url.is_encrypted())));
     for url in &urls {
         if !url.is_bindable() {
             return Err(invalid(format!("--{name}: expected IP in URL for binding ({url})")));

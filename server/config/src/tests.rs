@@ -202,10 +202,8 @@ fn beside_a_file_nothing_else_is_checked() {
 
 #[test]
 fn only_plain_addresses_are_listened_on() {
-    assert!(
-        invalid("--listen-peer-urls https://127.0.0.1:1,http://127.0.0.1:1")
-            .ends_with("a port either encrypts all connections or none")
-    );
+    let both = "--listen-peer-urls https://127.0.0.1:1,http://127.0.0.1:1,http://localhost:1 --peer-auto-tls";
+    assert_eq!(config(both).listen_peer_urls.len(), 2);
     assert_eq!(config("--listen-peer-urls unix://a:1").listen_peer_urls[0].host, "a:1");
     assert_eq!(
         invalid("--listen-peer-urls http://example.org:1"),
@@ -353,11 +351,18 @@ fn comparisons_of_the_data_may_be_asked_for() {
     usage_error("--corrupt-check-time=often");
     config("--experimental-initial-corrupt-check");
     let gates =
-        "InitialCorruptCheck=true,FastLeaseKeepAlive=false,PriorityRequest=true,AllAlpha=true";
+        "InitialCorruptCheck=true,FastLeaseKeepAlive=false,PriorityRequest=true,AllBeta=true";
     assert_eq!(without_effect(&format!("--feature-gates={gates}")), "");
-    assert!(
-        without_effect("--feature-gates=SetMemberLocalAddr=true").contains("SetMemberLocalAddr")
-    );
+    let source = |gates: &str, urls: &str| {
+        let config =
+            config(&format!("--feature-gates={gates} --initial-advertise-peer-urls={urls}"));
+        (config.peer_source.map(|it| it.to_string()).unwrap_or_default(), config.warnings.len())
+    };
+    let urls = "http://127.0.0.1:1,http://192.0.2.7:1,http://a.test:1";
+    assert_eq!(source("SetMemberLocalAddr=true", urls), ("192.0.2.7".to_owned(), 0));
+    assert_eq!(source("AllAlpha=true", urls).0, "192.0.2.7");
+    assert_eq!(source("SetMemberLocalAddr=false,AllAlpha=true", urls).0, "");
+    assert_eq!(source("SetMemberLocalAddr=true", "http://a.test:1"), (String::new(), 1));
     assert_eq!(invalid("--feature-gates=X=true"), "unrecognized feature gate: X");
     assert_eq!(invalid("--feature-gates=AllBeta"), "missing bool value for AllBeta");
 }

@@ -129,6 +129,19 @@ pub(super) fn add(given: &Given, config: &mut Config) -> Result<(), ConfigError>
             url.address()
         )));
     }
+    let calls_with_own =
+        peers.self_signed.is_some() && given.text(PEERS.client_certificate).is_empty();
+    if calls_with_own
+        && given.bool(PEERS.demands_certificate)
+        && listen_peer_urls.iter().any(Url::is_encrypted)
+    {
+        return Err(invalid(
+            "--peer-auto-tls with --peer-client-cert-auth cannot check any member, because no CA signs their \
+             certificates: remove --peer-client-cert-auth, or give --peer-cert-file, --peer-key-file and \
+             --peer-trusted-ca-file"
+                .to_owned(),
+        ));
+    }
     let connects = connects(given, &PEERS, &peers, &protocol)?;
     let checks_origin = !given.bool("peer-skip-client-san-verification");
     config.client_tls = own;

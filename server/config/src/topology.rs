@@ -89,15 +89,15 @@ pub(super) fn read(given: &Given, listen: &mut Vec<Url>) -> Result<Option<Topolo
             .parse::<Topology>()
             .map_err(|error| ConfigError::Invalid(format!("--topology: {error}")))?,
     };
-    let is_tcp = |url: &&Url| url.scheme == Scheme::Http;
+    let first_with = |scheme| listen.iter().find(|url| url.scheme == scheme);
     if topology == Topology::Stacked
-        && let Some(first) = listen.iter().find(is_tcp)
+        && let Some(first) = first_with(Scheme::Http).or(first_with(Scheme::Https))
     {
         let everywhere = ["localhost", "127.0.0.1", "0.0.0.0", "::"];
-        let port = first.port;
+        let Url { scheme, port, .. } = *first;
         let has_loopback = |url: &Url| url.port == port && everywhere.contains(&url.host.as_str());
         if !listen.iter().any(has_loopback) {
-            listen.push(Url { scheme: Scheme::Http, host: "127.0.0.1".to_owned(), port });
+            listen.push(Url { scheme, host: "127.0.0.1".to_owned(), port });
         }
     }
     if topology == Topology::External && given.text("client-networks").is_empty() {

@@ -1,9 +1,12 @@
-//! Checks whether a command may run at all: alarms, rights, grants of leases, and the owners of sessions. The state
-//! machine decides with them, and members ask them before they propose.
+//! Checks whether a command may run at all: alarms, rights, quotas, grants of leases, and the owners of sessions. The
+//! state machine decides with them, and members ask them before they propose.
+
+mod quotas;
 
 use bytes::Bytes;
 use sha1::{Digest as _, Sha1};
 
+pub(crate) use self::quotas::check_quotas;
 use crate::auth::{Auth, AuthError, Need, of_command};
 use crate::command::{Actor, AlarmKind, Command, LeaseGrant};
 use crate::ids::{LeaseId, RequestId};
@@ -34,7 +37,9 @@ pub(crate) fn check_alarms(tables: &Tables, command: &Command) -> Result<(), Rej
         | Command::ClusterVersion(_)
         | Command::Downgrade(_)
         | Command::ReserveSeat(_)
-        | Command::Auth(_) => false,
+        | Command::Auth(_)
+        | Command::Quota(_)
+        | Command::Dictionary(_) => false,
     };
     if stopped_by_corruption && tables.is_raised(AlarmKind::Corrupt) {
         return Err(Rejection::Corrupt);

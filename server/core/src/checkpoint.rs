@@ -52,6 +52,15 @@ pub enum Table {
     Answer = 8,
     /// Users and roles by name, and the state of authentication.
     Auth = 9,
+    /// Quotas: number to prefix or user, and limits.
+    Quota = 10,
+    /// Revisions that users with a quota wrote: span of revisions to the quota of each.
+    Writer = 11,
+    /// Dictionaries that entries may use: index of the entry that added it to its content.
+    Dictionary = 12,
+    /// Dictionaries that were removed, but that blocks still need. The rows differ between members, so no hash includes
+    /// them.
+    Retired = 13,
 }
 
 impl Table {
@@ -67,6 +76,10 @@ impl Table {
             Self::Session,
             Self::Answer,
             Self::Auth,
+            Self::Quota,
+            Self::Writer,
+            Self::Dictionary,
+            Self::Retired,
         ];
         all.into_iter().find(|table| *table as u8 == number)
     }

@@ -1,15 +1,17 @@
 //! The encoding of everything that leaves this process: proposals, answers, checkpoint rows. Only the rows of
-//! members and sessions are encoded beside their tables.
+//! members, sessions and writers are encoded beside their tables.
 //!
 //! Every format starts with a version byte and stays readable in all later versions; golden bytes (`tests/core/bytes.rs`)
 //! fix it. Decoding copies no key and no value: they are slices of the input. Input is not trusted: invalid bytes give
 //! a [`DecodeError`], never a panic.
 
 mod auth;
+mod compressed;
 mod format;
 mod outcome;
 mod proposal;
 mod query;
+mod quota;
 mod rows;
 mod text;
 mod txn;
@@ -22,10 +24,13 @@ use crate::limits::COUNTER_MAX;
 pub(crate) use auth::{
     decode_auth, decode_role, decode_user, encode_auth, encode_role, encode_user,
 };
+pub(crate) use compressed::{read_compressed, write_compressed};
+pub(crate) use format::COMPRESSED_BLOCK;
 pub use format::Format;
 pub use outcome::{decode_outcome, encode_outcome};
 pub(crate) use proposal::{alarm_kind, alarm_number};
 pub use proposal::{command_name, decode_proposal, encode_proposal, trace};
+pub(crate) use quota::{decode_quota, encode_quota};
 pub(crate) use rows::{
     decode_change_key, decode_lease, decode_marks, encode_change_key, encode_lease, encode_marks,
 };

@@ -4,14 +4,18 @@
 //! members, so the proposer uses its own and writes the results into the command.
 
 mod auth;
+mod compressed;
 mod query;
+mod quota;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 pub use self::auth::{AuthChange, Permission, PermissionKind};
+pub use self::compressed::{Compressed, DictionaryChange};
 pub use self::query::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
+pub use self::quota::{Limits, QuotaChange, Scope, UNLIMITED};
 use crate::ids::{Incarnation, Index, LeaseId, LogId, MemberId, RequestId};
 use crate::range::KeyRange;
 
@@ -33,6 +37,13 @@ pub struct Membership {
     pub voters: Vec<BTreeSet<MemberId>>,
     /// Peer URLs of every member, learners included.
     pub nodes: BTreeMap<MemberId, Vec<String>>,
+}
+
+impl Membership {
+    /// Whether this member is in any set of voters.
+    pub fn is_voter(&self, member: MemberId) -> bool {
+        self.voters.iter().any(|voters| voters.contains(&member))
+    }
 }
 
 /// A command with its origin.
@@ -113,6 +124,10 @@ pub enum Command {
     ReserveSeat(MemberId),
     /// Changes users and roles, or turns authentication on or off.
     Auth(AuthChange),
+    /// Adds, changes or removes the quota of a prefix or a user.
+    Quota(QuotaChange),
+    /// Adds or removes dictionaries for compression.
+    Dictionary(DictionaryChange),
 }
 
 /// Writes one key.
@@ -122,6 +137,8 @@ pub struct Put {
     pub key: Bytes,
     /// The value; may be empty.
     pub value: Bytes,
+    /// The same value, if the log has it compressed. Then `value` is empty from decoding until the entry is applied.
+    pub compressed: Option<Box<Compressed>>,
     /// Lease to attach; zero for none.
     pub lease: LeaseId,
     /// Answer with the key before the put.
@@ -338,7 +355,7 @@ impl Command {
     /// Whether the command can make the store larger. Without free space, such commands are refused.
     pub fn grows(&self) -> bool {
         match self {
-            Self::Put(_) | Self::LeaseGrant(_) => true,
+            Self::Put(_) | Self::LeaseGrant(_) | Self::Dictionary(DictionaryChange::Add(_)) => true,
             Self::Txn(txn) => txn.puts(),
             Self::DeleteRange(_)
             | Self::Compact(_)
@@ -351,12 +368,56 @@ impl Command {
             | Self::ClusterVersion(_)
             | Self::Downgrade(_)
             | Self::ReserveSeat(_)
-            | Self::Auth(_) => false,
+            | Self::Auth(_)
+            | Self::Quota(_)
+            | Self::Dictionary(DictionaryChange::Remove(_)) => false,
+        }
+    }
+
+    /// The sum of `measure` over its puts, in all branches.
+    pub fn sum_over_puts(&self, measure: fn(&Put) -> usize) -> usize {
+        match self {
+            Self::Put(put) => measure(put),
+            Self::Txn(txn) => txn.sum_over_puts(measure),
+            _ => 0,
+        }
+    }
+
+    /// Plain bytes of its compressed values.
+    pub(crate) fn compressed_bytes(&self) -> usize {
+        self.sum_over_puts(|put| put.compressed.as_ref().map_or(0, |it| it.length as usize))
+    }
+
+    /// Visits its puts, in all branches.
+    pub(crate) fn change_puts(&mut self, change: &mut dyn FnMut(&mut Put)) {
+        match self {
+            Self::Put(put) => change(put),
+            Self::Txn(txn) => txn.change_puts(change),
+            _ => {}
         }
     }
 }
 
 impl Txn {
+    fn sum_over_puts(&self, measure: fn(&Put) -> usize) -> usize {
+        let of_op = |op: &TxnOp| match op {
+            TxnOp::Put(put) => measure(put),
+            TxnOp::Txn(txn) => txn.sum_over_puts(measure),
+            TxnOp::Range(_) | TxnOp::DeleteRange(_) => 0,
+        };
+        self.success.iter().chain(&self.failure).map(of_op).sum()
+    }
+
+    fn change_puts(&mut self, change: &mut dyn FnMut(&mut Put)) {
+        for op in self.success.iter_mut().chain(&mut self.failure) {
+            match op {
+                TxnOp::Put(put) => change(put),
+                TxnOp::Txn(txn) => txn.change_puts(change),
+                TxnOp::Range(_) | TxnOp::DeleteRange(_) => {}
+            }
+        }
+    }
+
     /// Whether it names only a few single keys, so that its work is small in every state.
     pub fn is_brief(&self) -> bool {
         const PARTS_MAX: usize = 16;

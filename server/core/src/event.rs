@@ -44,7 +44,7 @@ pub struct Event {
     pub prev: Option<ChangeId>,
 }
 
-/// How much one entry has changed.
+/// How much one entry has changed, and with how many operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
     /// Keys that were put.
@@ -53,6 +53,12 @@ pub struct Changed {
     pub put_bytes: u64,
     /// Keys that were deleted.
     pub deletes: u64,
+    /// Deletes of a range or of a lease's key, however many keys each of them found.
+    pub delete_ops: u64,
+    /// Comparisons that were evaluated.
+    pub compares: u64,
+    /// Writes that asked for the previous keys, or kept a part of them.
+    pub reads: u64,
 }
 
 impl Changed {

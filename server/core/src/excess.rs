@@ -1,4 +1,4 @@
-//! Limits for users, roles, members and alarms, so that everything that is accepted can be stored, exported and shown.
+//! Limits for users, roles, quotas, members and alarms, so that everything that is accepted can be stored, exported and shown.
 //!
 //! A member checks them before it proposes a change. The state machine does not, so entries of earlier releases keep
 //! their results. Changes that are proposed at the same time can therefore exceed a total by their own size.
@@ -6,11 +6,12 @@
 use thiserror::Error;
 
 use crate::auth::Auth;
-use crate::command::{AuthChange, Command};
+use crate::command::{AuthChange, Command, QuotaChange, Scope};
 use crate::ids::{Index, MemberId};
 use crate::limits::{
     ALARMS_MAX, AUTH_BYTES_MAX, AUTH_ITEM_BYTES_MAX, MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX,
     MEMBERS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX, PERMISSION_KEY_BYTES_MAX,
+    QUOTA_PREFIX_BYTES_MAX,
 };
 use crate::members::MemberChange;
 use crate::view::View;
@@ -36,6 +37,12 @@ pub enum Excess {
     /// See [`AUTH_BYTES_MAX`].
     #[error("there are too many users and roles: they would take more than {} MiB", AUTH_BYTES_MAX >> 20)]
     Auth,
+    /// See [`QUOTA_PREFIX_BYTES_MAX`].
+    #[error("the prefix is longer than {QUOTA_PREFIX_BYTES_MAX} bytes")]
+    Prefix,
+    /// Such a rate would refuse deletes for ever, and is easily taken for no limit.
+    #[error("a rate limit must allow at least one write a second")]
+    Rate,
     /// See [`MEMBER_URLS_MAX`].
     #[error(
         "a member can have {MEMBER_URLS_MAX} URLs of each kind, with {MEMBER_URL_BYTES_MAX} bytes each"
@@ -53,6 +60,10 @@ pub enum Excess {
 pub fn check_command(view: &View, command: &Command) -> Result<(), Excess> {
     match command {
         Command::Auth(change) => check_auth(view.auth(), change),
+        Command::Quota(QuotaChange::Set(_, limits)) if limits.rate == Some(0) => Err(Excess::Rate),
+        Command::Quota(QuotaChange::Set(Scope::Prefix(prefix), _)) => {
+            within(prefix.len(), QUOTA_PREFIX_BYTES_MAX, Excess::Prefix)
+        }
         Command::Alarm(alarm) if alarm.raise => {
             // Members must always be able to raise their own alarms, and the one for the whole cluster.
             let is_real =

@@ -28,6 +28,10 @@ pub struct ClusterId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
+/// A quota's number. After a quota was removed, a new one can get its number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct QuotaId(pub u16);
+
 /// The store's main revision. A new store has revision 1; the first write gets 2.
 ///
 /// Signed because the protocol's field is; never negative inside the core.

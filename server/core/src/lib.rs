@@ -17,7 +17,7 @@
 //!   values      ids, limits, range, event, mutants, member_id, lease
 //!   requests    command, auth, outcome, meter
 //!   bytes       checkpoint, codec
-//!   data        tables, members, sessions, mvcc, watch, admission
+//!   data        compression, quota, tables, members, sessions, mvcc, watch, admission
 //!   reading     view, query, excess, snapshot
 //!   writing     state
 //! ```
@@ -30,6 +30,7 @@ pub mod auth;
 pub mod checkpoint;
 pub mod codec;
 pub mod command;
+pub mod compression;
 pub mod event;
 pub mod excess;
 pub mod ids;
@@ -42,6 +43,7 @@ pub mod mutants;
 pub mod mvcc;
 pub mod outcome;
 pub mod query;
+pub mod quota;
 pub mod range;
 pub mod sessions;
 pub mod snapshot;

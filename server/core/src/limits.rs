@@ -8,6 +8,24 @@ pub const BLOCK_RECORDS_MAX: usize = 16;
 /// it never syncs, so items stay far below that size.
 pub const BLOCK_BYTES_MAX: usize = 6 * 1024;
 
+/// Bytes from which a value is compressed. It then has a block of its own, which would cost a smaller value more time and
+/// memory than it saves.
+pub const COMPRESSED_VALUE_BYTES_MIN: usize = 2 << 10;
+
+/// Plain bytes of all compressed values of one entry. Further values stay plain, and an entry that claims more is refused
+/// with `NotDecompressed`.
+pub const COMPRESSED_BYTES_MAX: usize = 8 << 20;
+
+/// Bytes of a value that may become a dictionary.
+pub const DICTIONARY_BYTES_MAX: usize = 256 << 10;
+
+/// Bytes of all dictionaries, which members keep in memory and the quota does not count: one for each of 2,000 workloads
+/// of Kubernetes. Beyond it, none is added, and new kinds of values are compressed with the most similar one.
+pub const DICTIONARIES_BYTES_MAX: usize = 32 << 20;
+
+/// Number of dictionaries, with the same effect. Each large value is compared with all of them.
+pub const DICTIONARIES_MAX: usize = 4096;
+
 /// Largest time to live of a lease, in seconds; etcd's `MaxLeaseTTL`. A larger one is refused with `LeaseTtlTooLarge`.
 pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
@@ -40,6 +58,13 @@ pub const AUTH_ITEM_BYTES: usize = 256;
 
 /// The same for each role of a user, and each permission of a role.
 pub const AUTH_GRANT_BYTES: usize = 128;
+
+/// Quotas of prefixes and users together. Each has series in the metrics, and a change copies the settings of all. One
+/// more is refused with `TooManyQuotas`, so all members must have the same value.
+pub const QUOTAS_MAX: u16 = 4096;
+
+/// Bytes of a quota's prefix, which is a label in the metrics. A longer one is refused before it reaches the log.
+pub const QUOTA_PREFIX_BYTES_MAX: usize = 1024;
 
 /// Members of a cluster, including learners. Each change of the membership is an entry with all their peer URLs.
 pub const MEMBERS_MAX: usize = 128;

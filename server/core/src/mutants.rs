@@ -73,6 +73,13 @@ mutants! {
     /// A member whose disk was restored from an old copy helps to elect a leader that lacks entries the member once
     /// acknowledged.
     OldCopyVotes = "old-copy-votes",
+    /// A member that lost its log trusts what the others report as committed, although they are no quorum: it helps to
+    /// elect a leader that lacks entries the member once acknowledged.
+    RepairWithoutQuorum = "repair-without-quorum",
+    /// A member that lost its log returns in the term in which its old acknowledgements still count.
+    RepairInOldTerm = "repair-in-old-term",
+    /// A member that lost its log continues with its own checkpoint: it votes before it has caught up.
+    RepairWithOldState = "repair-with-old-state",
     /// Members are called at the address in the replicated state, whether they answer there or not.
     AddressBelieved = "address-believed",
     /// A member follows a leader that lacks committed entries: two histories are mixed.
@@ -83,6 +90,31 @@ mutants! {
     /// A forwarded request without an answer is sent again, although the leader may have it: the write can happen
     /// twice.
     ForwardRetried = "forward-retried",
+    /// A leader appends a delayed proposal that was meant for its earlier term, and that its sender has since sent
+    /// again: the write happens twice.
+    ClaimUnchecked = "claim-unchecked",
+    /// A leader accepts both copies of a call that was repeated on a new connection: its writes happen twice.
+    RepeatedCallAccepted = "repeated-call-accepted",
+    /// A member takes a forwarded proposal for absent, although it may be part of a snapshot: the write happens twice.
+    SnapshotProvesAbsence = "snapshot-proves-absence",
+    /// A sick leader keeps leadership, although a healthier voter exists.
+    SickLeaderStays = "sick-leader-stays",
+    /// A leader with a slow disk hands over to a voter whose disk is as slow: leadership moves back and forth.
+    DisksNotCompared = "disks-not-compared",
+    /// A sick member stands for election as early as the healthy ones.
+    SickStandsFirst = "sick-stands-first",
+
+    // A member's own health.
+
+    /// A member whose disk is stalled stays ready, and its clients' requests run into their deadlines.
+    StallUnnoticed = "stall-unnoticed",
+    /// A member whose disk is stalled refuses requests although no other member can serve them.
+    SickWithoutBetter = "sick-without-better",
+
+    // Fair queueing.
+
+    /// Requests are served in the order of their arrival: a client waits for the whole backlog of another.
+    FirstComeFirstServed = "first-come-first-served",
 
     // Reads and answers.
 
@@ -180,6 +212,18 @@ mutants! {
     HistoryByClusterId = "history-by-cluster-id",
     /// A cluster whose disks were set back continues the history that it has lost.
     RollbackUnnoticed = "rollback-unnoticed",
+    /// Only the member that proposes a write checks quotas: writes that are proposed together exceed them.
+    QuotaOnlyForeseen = "quota-only-foreseen",
+    /// A new quota counts what physical compaction has not removed yet, which differs between members.
+    QuotaCountsRemains = "quota-counts-remains",
+    /// A member that opens a state begins with empty quotas.
+    QuotaUsageNotLoaded = "quota-usage-not-loaded",
+    /// Compaction frees no bytes of a quota, so a full one stays full.
+    QuotaNeverFreed = "quota-never-freed",
+    /// A quota with too many keys refuses writes that add none.
+    QuotaRefusesOverwrite = "quota-refuses-overwrite",
+    /// Rate limits count only the leader's own clients: a client of another member writes without a limit.
+    RateSkipsForwarded = "rate-skips-forwarded",
     /// The age of backups follows the time of day: a clock that is ahead deletes them.
     RetentionByWallClock = "retention-by-wall-clock",
     /// A new leader begins the journal at its own snapshot: the last writes of its predecessor are in no part.

@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::auth::AuthError;
 use crate::command::AlarmKind;
 use crate::event::{Changed, Event, KeyValue};
-use crate::ids::{LeaseId, LogId, MemberId, Revision};
+use crate::ids::{LeaseId, LogId, MemberId, QuotaId, Revision};
 use crate::lease::table::LeaseChange;
 use crate::limits::{ANSWER_KEY_BYTES, ANSWER_OP_BYTES};
 
@@ -225,6 +225,19 @@ pub enum Rejection {
     /// The NOSPACE alarm is raised and the request would grow the store.
     #[error("database space exceeded")]
     NoSpace,
+    /// The request would take the bytes or keys of this quota beyond their limit. Nothing was changed.
+    #[error("the quota of a prefix or a user is full")]
+    QuotaFull(QuotaId),
+    /// There is no such quota.
+    #[error("quota not found")]
+    QuotaNotFound,
+    /// The cluster has [`QUOTAS_MAX`](crate::limits::QUOTAS_MAX) quotas.
+    #[error("too many quotas")]
+    TooManyQuotas,
+    /// A compressed value cannot be read, usually because its dictionary was removed a moment before. Nothing was
+    /// changed, and the member proposes the plain value.
+    #[error("a value cannot be decompressed")]
+    NotDecompressed,
     /// The CORRUPT alarm is raised.
     #[error("corrupt cluster")]
     Corrupt,

@@ -5,10 +5,11 @@ mod auth;
 pub use self::auth::{AuthNow, RoleNamed, RoleNames, UserNamed, UserNames};
 use crate::auth::{Need, of_range, of_txn};
 use crate::command::{AlarmKind, ClusterVersion, RangeQuery, Txn, TxnOp};
-use crate::ids::{Index, MemberId};
+use crate::ids::{Index, MemberId, Revision};
 use crate::meter::Cost;
 use crate::mvcc::hash::KvHash;
 use crate::outcome::{RangeAnswer, Rejection, TxnAnswer};
+use crate::quota::Quota;
 use crate::tables::Members;
 use crate::view::{Access, EncodedRange, ReadError, View};
 
@@ -61,6 +62,10 @@ pub struct Alarms(pub Option<AlarmKind>);
 /// The members of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberList;
+
+/// The quotas with their usage, and the compaction mark that the usage belongs to.
+#[derive(Clone, Copy, Debug)]
+pub struct QuotaList;
 
 /// The index of the last applied entry.
 #[derive(Clone, Copy, Debug)]
@@ -164,6 +169,18 @@ impl Query for MemberList {
 
     fn read(&self, view: &View, _access: Access) -> QueryResult<Members> {
         Ok(Ok(view.members().clone()))
+    }
+}
+
+impl Query for QuotaList {
+    type Answer = (Vec<Quota>, Option<Revision>);
+
+    fn needs(&self) -> Vec<Need> {
+        vec![Need::Root]
+    }
+
+    fn read(&self, view: &View, _access: Access) -> QueryResult<Self::Answer> {
+        Ok(Ok((view.quotas().all().collect(), view.compacted())))
     }
 }
 

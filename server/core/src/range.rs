@@ -72,6 +72,31 @@ impl KeyRange {
     }
 }
 
+/// The first key after a range; a range without end comes after all others.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum End {
+    At(Bytes),
+    Open,
+}
+
+impl End {
+    /// An empty range counts as its first key, as it does in a request.
+    pub(crate) fn of(range: &KeyRange) -> Self {
+        match range {
+            KeyRange::From(_) => Self::Open,
+            KeyRange::Between { end, .. } if !range.is_empty() => Self::At(end.clone()),
+            KeyRange::Key(_) | KeyRange::Between { .. } => Self::At(key_after(range.start())),
+        }
+    }
+
+    pub(crate) fn is_after(&self, key: &[u8]) -> bool {
+        match self {
+            Self::At(end) => key < &end[..],
+            Self::Open => true,
+        }
+    }
+}
+
 /// The smallest key after this one.
 pub fn key_after(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);

@@ -8,9 +8,9 @@
 //! Each piece is framed: kind, length, bytes, crc32c. A [`Capture`] reads the pieces from one View, so the stream shows
 //! one moment however long it takes; a [`Decoder`] reads them from the stream. With a base revision, only blocks after
 //! it are sent, and the receiver adds its own blocks up to the base. The hashes of both members must show that they
-//! have the same history up to there; otherwise everything is sent. Dead records are never sent: blocks are packed
-//! again from the records that the View can read.
+//! have the same history up to there; otherwise everything is sent. Dead records are never sent: see [`Blocks`].
 
+mod blocks;
 mod builder;
 mod export;
 pub mod founding;
@@ -18,18 +18,16 @@ mod newest;
 pub mod proof;
 pub mod stream_file;
 
-use std::ops::ControlFlow;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+pub use self::blocks::Blocks;
 pub use self::builder::{Packer, StateBuilder};
 pub use self::export::Export;
 use crate::checkpoint::{BlockId, Meta, Table};
 use crate::codec::{self, DecodeError};
-use crate::ids::{ChangeId, Revision};
-use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX};
-use crate::mvcc::block;
-use crate::mvcc::record::Record;
+use crate::compression::Dictionaries;
+use crate::ids::Revision;
+use crate::mvcc::block::Stored;
 use crate::view::{Access, ReadError, View};
 
 /// Version of the stream, in the header.
@@ -41,7 +39,7 @@ const SEQUENCE: u64 = 1;
 /// Kind, length and checksum of a piece.
 const FRAME_BYTES: usize = 1 + 4 + 4;
 
-/// Maximum bytes of one piece. A block contains at most one record beyond [`BLOCK_BYTES_MAX`], and that record is at
+/// Maximum bytes of one piece. A block contains at most one record beyond its usual limit, and that record is at
 /// most as large as a request. A larger piece is invalid.
 const PIECE_BYTES_MAX: usize = 512 << 20;
 
@@ -125,7 +123,7 @@ impl Piece {
                 Ok(Self::Row { table, id, row: body })
             }
             2 => {
-                let first = block::Block::decode(body.clone())?.first();
+                let first = Stored::decode(body.clone())?.first();
                 Ok(Self::Block { id: BlockId { first, sequence: SEQUENCE }, block: body })
             }
             3 => Ok(Self::End),
@@ -169,9 +167,19 @@ impl Decoder {
     }
 }
 
-/// The history hash after the records of a block, given the hash before them.
-pub fn history_after(history: u64, block: &Bytes) -> Result<u64, DecodeError> {
-    let block = block::Block::decode(block.clone())?;
+/// The history hash after the records of a block, given the hash before them and the dictionaries of the snapshot.
+pub fn history_after(
+    history: u64,
+    block: &Bytes,
+    dictionaries: &Dictionaries,
+) -> Result<u64, DecodeError> {
+    let block = match Stored::decode(block.clone())? {
+        Stored::Plain(block) => block,
+        Stored::Compressed(block) => {
+            let dictionary = block.dictionary().and_then(|id| dictionaries.get(id));
+            block.decompress(dictionary.map(AsRef::as_ref))?.into()
+        }
+    };
     Ok(block.records().iter().fold(history, |history, record| record.chained(history)))
 }
 
@@ -196,13 +204,8 @@ enum Stage {
 impl Capture {
     /// Combines a View, the rows of all tables at its moment, and the meta of a checkpoint of that moment.
     pub(crate) fn new(view: View, meta: Meta, rows: Vec<(Table, Bytes, Bytes)>) -> Self {
-        let blocks = Blocks::new(view, Revision(0), None);
+        let blocks = Blocks::after(view, Revision(0));
         Self { blocks, meta, rows: rows.into_iter(), base: None, at: Stage::Header }
-    }
-
-    /// This member's own blocks up to a revision: the part that an incremental snapshot doesn't contain.
-    pub fn blocks_upto(view: &View, upto: Revision) -> Blocks {
-        Blocks::new(view.clone(), Revision(0), Some(upto))
     }
 
     /// Leaves out the history that a receiver at this revision already has. Sends everything if the revision is below
@@ -213,7 +216,7 @@ impl Capture {
             && self.meta.compacted <= Some(revision);
         if usable && self.at == Stage::Header {
             self.base = Some(revision);
-            self.blocks = Blocks::new(self.blocks.view.clone(), revision, None);
+            self.blocks = Blocks::after(self.blocks.view.clone(), revision);
         }
     }
 
@@ -253,45 +256,5 @@ impl Capture {
             return Ok(Some(Piece::End));
         }
         Ok(None)
-    }
-}
-
-/// Blocks packed again from the records that a View can read, in order.
-#[derive(Debug)]
-pub struct Blocks {
-    view: View,
-    next: ChangeId,
-    upto: Revision,
-}
-
-impl Blocks {
-    fn new(view: View, after: Revision, upto: Option<Revision>) -> Self {
-        let upto = upto.unwrap_or(view.revision()).min(view.revision());
-        Self { view, next: ChangeId { main: after.next(), sub: 0 }, upto }
-    }
-
-    /// The next block; `None` after the last.
-    pub fn next_block(&mut self, access: Access) -> Result<Option<(BlockId, Bytes)>, ReadError> {
-        let mut records: Vec<Record> = Vec::with_capacity(BLOCK_RECORDS_MAX);
-        let mut bytes = 0;
-        self.view.scan_records(self.next, self.upto, access, &mut |record| {
-            let fits = records.is_empty() || bytes + record.bytes.len() <= BLOCK_BYTES_MAX;
-            if !fits {
-                return ControlFlow::Break(());
-            }
-            bytes += record.bytes.len();
-            records.push(record.clone());
-            // Stop here, not one record later: the next record can be in a block that is not in memory.
-            match records.len() {
-                BLOCK_RECORDS_MAX => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(()),
-            }
-        })?;
-        let (Some(first), Some(last)) = (records.first(), records.last()) else {
-            return Ok(None);
-        };
-        let id = BlockId { first: first.change, sequence: SEQUENCE };
-        self.next = ChangeId { sub: last.change.sub + 1, ..last.change };
-        Ok(Some((id, block::encode(&records))))
     }
 }

@@ -5,10 +5,12 @@
 
 mod check;
 mod commands;
+mod dictionaries;
 mod keys;
 mod leases;
 mod open;
 mod quick;
+mod quotas;
 mod requests;
 
 use std::sync::{Arc, Weak};
@@ -17,9 +19,11 @@ use bytes::Bytes;
 
 use self::commands::{Done, Wanted};
 use self::leases::lease_row;
+use self::quotas::Ledger;
 use crate::checkpoint::{Checkpoint, CheckpointStore, Meta, Table};
 use crate::codec::{decode_proposal, encode_lease};
 use crate::command::{Command, Entry, Membership};
+use crate::compression::decompress_puts;
 use crate::ids::{LogId, Revision};
 use crate::limits::{COMPACT_BLOCKS_MAX, LEASE_BYTES};
 use crate::meter::Cost;
@@ -29,7 +33,7 @@ use crate::outcome::{Applied, Fatal, Response};
 use crate::sessions::SharedSessions;
 use crate::snapshot::Capture;
 use crate::tables::{Rows, Tables};
-use crate::view::{Mark, Sparse, StateHash, View, ViewParts};
+use crate::view::{Converted, Mark, Sparse, StateHash, View, ViewParts};
 
 pub use crate::mvcc::compact::CompactProgress;
 
@@ -45,7 +49,8 @@ impl Options {
     pub const DEFAULT: Self = Self { cache_bytes: 32 << 20 };
 }
 
-/// The replicated state machine of one member: keys with their history, leases, members, alarms, users and sessions.
+/// The replicated state machine of one member: keys with their history, leases, members, alarms, users, quotas and
+/// sessions.
 ///
 /// Its owner repeats three steps, each at its own pace:
 ///
@@ -60,6 +65,7 @@ impl Options {
 /// - A key names a lease if and only if that lease names the key.
 /// - The live hash is the sum over all live keys and rows.
 /// - The compaction mark is at most the revision.
+/// - Each quota counts the versions that a finished compaction would leave.
 #[derive(Debug)]
 pub struct State {
     /// History, key index and leases. Views read them while entries are applied, and ignore newer revisions.
@@ -72,6 +78,7 @@ pub struct State {
     history_hash: u64,
     /// Copied on write, so a View keeps the tables of its moment.
     tables: Tables,
+    ledger: Ledger,
     sessions: SharedSessions,
     /// The hash of the rows of tables, leases and sessions, and their changes since the last checkpoint.
     rows: Rows,
@@ -79,6 +86,8 @@ pub struct State {
     sequence: u64,
     /// The physical compaction in progress.
     sweep: Option<Sweep>,
+    /// See [`State::take_swept_records`].
+    swept_records: u64,
     /// Marks of Views from before the last compaction.
     old_marks: Vec<Weak<Mark>>,
     /// The last published View.
@@ -111,13 +120,15 @@ impl State {
         }
         let mut applied = self.result_of(entry.log_id, Done::nothing(Response::None));
         if let Some(bytes) = &entry.proposal {
-            let proposal = decode_proposal(bytes.clone())
+            let mut proposal = decode_proposal(bytes.clone())
                 .map_err(|error| Fatal::Entry { at: entry.log_id, reason: error.to_string() })?;
             let work_max = proposal.work_max.unwrap_or(u64::MAX);
-            let wanted = Wanted { work_max, asked: answer, kept: None };
-            applied = match proposal.request_id {
-                Some(id) => self.once(entry.log_id, id, &proposal, wanted)?,
-                None => {
+            let wanted = Wanted { work_max, asked: answer, kept: None, writer: None };
+            let decompressed = decompress_puts(&mut proposal.command, &self.tables.dictionaries);
+            applied = match (decompressed, proposal.request_id) {
+                (Err(rejection), _) => self.result_of(entry.log_id, rejection.into()),
+                (Ok(()), Some(id)) => self.once(entry.log_id, id, &proposal, wanted)?,
+                (Ok(()), None) => {
                     let done = self.perform(entry.log_id.index, &proposal, wanted)?;
                     self.result_of(entry.log_id, done)
                 }
@@ -176,7 +187,7 @@ impl State {
     /// its content.
     pub fn checkpoint(&mut self) -> Checkpoint {
         self.sequence += 1;
-        let part = self.shared.history.checkpoint(self.sequence);
+        let part = self.shared.history.checkpoint(self.sequence, &self.tables.dictionaries);
         let mut rows = self.rows.take();
         rows.extend(part.rows);
         let meta = Meta {
@@ -245,8 +256,15 @@ impl State {
         if let Some(oldest) = pins.chain((own != self.compacted).then_some(own)).min() {
             return Ok(CompactProgress::Blocked(oldest.unwrap_or_default()));
         }
-        self.sweep = compact::step(&self.shared, sweep.clone(), compacted, keys_max)?;
+        let (rest, removed) = compact::step(&self.shared, sweep.clone(), compacted, keys_max)?;
+        self.sweep = rest;
+        self.swept_records += removed;
         Ok(if self.sweep.is_some() { CompactProgress::More } else { CompactProgress::Done })
+    }
+
+    /// The number of records that physical compaction has removed since the last call.
+    pub fn take_swept_records(&mut self) -> u64 {
+        std::mem::take(&mut self.swept_records)
     }
 
     /// Packs sparse blocks again. The next checkpoint writes the new blocks and frees the old ones.
@@ -261,6 +279,11 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// Replaces plain blocks by compressed ones. The next checkpoint writes the new blocks and frees the old ones.
+    pub fn convert(&mut self, converted: Converted) {
+        self.shared.history.convert(converted);
     }
 
     /// Whether so many blocks are marked or replaced that a checkpoint is needed before more are.

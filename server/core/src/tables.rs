@@ -1,4 +1,5 @@
-//! The small tables (members, removed ids, alarms, cluster version) and the list of changed rows.
+//! The small tables (members, removed ids, alarms, cluster version, users, quotas, dictionaries) and the list of
+//! changed rows.
 //!
 //! Views share the tables as `Arc`; they are copied when written, which is rare. Every row counts in the live hash, the
 //! rows of leases too.
@@ -21,7 +22,9 @@ use crate::codec::{
     encode_role, encode_user,
 };
 use crate::command::{AlarmChange, AlarmKind, ClusterVersion, Membership, Publish};
+use crate::compression::Dictionaries;
 use crate::ids::{Index, MemberId};
+use crate::quota::Quotas;
 
 /// The tables that a View shares.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +35,8 @@ pub(crate) struct Tables {
     /// The version that the cluster will be downgraded to.
     pub(crate) downgrade: Option<ClusterVersion>,
     pub(crate) auth: Arc<Auth>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) dictionaries: Arc<Dictionaries>,
 }
 
 /// Rows that changed since the last checkpoint, the number of all rows, and their share of the live hash.
@@ -191,7 +196,7 @@ fn row_version(row: &[u8]) -> Result<ClusterVersion, DecodeError> {
 }
 
 impl Tables {
-    /// Loads a row of the last checkpoint; rows of leases, sessions and dead records belong to other modules.
+    /// Loads a row of the last checkpoint; rows of leases, sessions and history belong to other modules.
     pub(crate) fn recover(
         &mut self,
         table: Table,
@@ -218,7 +223,10 @@ impl Tables {
             Table::Cluster if id == DOWNGRADE => self.downgrade = Some(row_version(&row)?),
             Table::Cluster => return Err(DecodeError::Contradiction("an unknown cluster value")),
             Table::Auth => self.recover_auth(id, row)?,
-            Table::Lease | Table::Dead | Table::Session | Table::Answer => {}
+            Table::Quota => Arc::make_mut(&mut self.quotas).recover(id, row)?,
+            Table::Writer => Arc::make_mut(&mut self.quotas).writers.recover(id, &row)?,
+            Table::Dictionary => Arc::make_mut(&mut self.dictionaries).recover(id, &row)?,
+            Table::Lease | Table::Dead | Table::Session | Table::Answer | Table::Retired => {}
         }
         Ok(())
     }
@@ -236,7 +244,8 @@ impl Tables {
             Some((Table::Cluster, Bytes::from_static(id), version_row(version?)))
         });
         let rows = members.chain(removed).chain(alarms).chain(versions);
-        rows.chain(auth_rows(&self.auth)).collect()
+        let rows = rows.chain(auth_rows(&self.auth)).chain(self.quotas.rows());
+        rows.chain(self.dictionaries.rows()).collect()
     }
 
     fn recover_auth(&mut self, id: &[u8], row: Bytes) -> Result<(), DecodeError> {
@@ -334,7 +343,7 @@ impl Tables {
     pub(crate) fn set_membership(&mut self, membership: &Membership, rows: &mut Rows) {
         for (id, peer_urls) in &membership.nodes {
             let before = self.members.present.get(id).cloned().unwrap_or_default();
-            let votes = membership.voters.iter().any(|voters| voters.contains(id));
+            let votes = membership.is_voter(*id);
             let seat_reserved = before.seat_reserved && !votes;
             let is_learner = !votes && !seat_reserved;
             let peer_urls = peer_urls.clone();

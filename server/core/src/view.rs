@@ -15,8 +15,9 @@ use crate::auth::Auth;
 use crate::checkpoint::Table;
 use crate::codec::{Format, encode_auth};
 use crate::command::{AlarmKind, ClusterVersion, Membership, RangeQuery, Txn};
+use crate::compression::{Compressor, Dictionaries};
 use crate::event::{Event, EventKind, KeyValue};
-use crate::ids::{ChangeId, LeaseId, LogId, MemberId, Revision};
+use crate::ids::{ChangeId, Index, LeaseId, LogId, MemberId, Revision};
 use crate::lease::table::{Lease, LeaseInfo, LeaseTerms};
 use crate::limits::ANSWER_OP_BYTES;
 use crate::meter::Meter;
@@ -25,12 +26,13 @@ use crate::mvcc::range::Count;
 use crate::mvcc::read::Reader;
 use crate::mvcc::{Shared, hash, txn};
 use crate::outcome::{Fatal, RangeAnswer, Rejection, TxnAnswer};
+use crate::quota::Quotas;
 use crate::sessions::{RequestCounts, SharedSessions};
 use crate::tables::{Members, Tables, row_hash};
 
 pub use self::pieces::{EncodedKvs, EncodedRange, KvPieces};
 pub use crate::mvcc::hash::{KvHash, record_key};
-pub use crate::mvcc::history::{Access, Run, Sparse};
+pub use crate::mvcc::history::{Access, Converted, Run, Scrubbed, Sparse};
 pub use crate::mvcc::record::Record;
 pub use crate::outcome::ReadError;
 
@@ -209,18 +211,17 @@ impl View {
         self.parts.shared.history.sparse_after(after)
     }
 
-    /// Visits the records that compaction left, from a change to the end of a revision.
-    pub(crate) fn scan_records(
+    /// Verifies the values in about this many blocks from a change on; begin with one block. With a compressor, it also
+    /// makes compressed copies of plain blocks for [`State::convert`]. Reads from the disk.
+    ///
+    /// [`State::convert`]: crate::state::State::convert
+    pub fn scrub(
         &self,
         from: ChangeId,
-        to: Revision,
-        access: Access,
-        visit: &mut dyn FnMut(&Record) -> ControlFlow<()>,
-    ) -> Result<(), ReadError> {
-        self.parts.shared.history.scan(from, to, access, &mut |record| {
-            let kept = self.event(record)?.is_some();
-            Ok(if kept { visit(record) } else { ControlFlow::Continue(()) })
-        })
+        blocks: usize,
+        compressor: Option<&Compressor>,
+    ) -> Result<Scrubbed, ReadError> {
+        self.parts.shared.history.scrub(from, blocks, compressor, self.dictionaries())
     }
 
     /// The next records from a change on that a finished compaction would have left, and where to continue. Begin with
@@ -243,7 +244,7 @@ impl View {
 
     /// Compaction keeps the newest change of each key up to the mark. If that is a deletion, it is kept only exactly at
     /// the mark, for watchers that start there.
-    fn outlives_compaction(&self, record: &Record) -> Result<bool, Fatal> {
+    pub(crate) fn outlives_compaction(&self, record: &Record) -> Result<bool, Fatal> {
         let Some(compacted) = self.compacted().filter(|mark| record.change.main <= *mark) else {
             return Ok(true);
         };
@@ -281,6 +282,12 @@ impl View {
 
     /// The oldest format of a data directory that can hold this state.
     pub fn format(&self) -> Format {
+        if !self.dictionaries().is_empty() || self.parts.shared.history.saved_bytes() > 0 {
+            return Format::of_rows(Table::Dictionary);
+        }
+        if !self.quotas().is_empty() {
+            return Format::of_rows(Table::Quota);
+        }
         if **self.auth() == Auth::default() { Format::First } else { Format::of_rows(Table::Auth) }
     }
 
@@ -307,6 +314,26 @@ impl View {
     /// Users and roles.
     pub fn auth(&self) -> &Arc<Auth> {
         &self.parts.tables.auth
+    }
+
+    /// The quotas of prefixes and users, with their usage.
+    pub fn quotas(&self) -> &Arc<Quotas> {
+        &self.parts.tables.quotas
+    }
+
+    /// The dictionaries that entries may use.
+    pub fn dictionaries(&self) -> &Arc<Dictionaries> {
+        &self.parts.tables.dictionaries
+    }
+
+    /// Whether this member now stores a value that needs the dictionary.
+    pub fn uses_dictionary(&self, id: Index) -> bool {
+        self.parts.shared.history.uses_dictionary(id)
+    }
+
+    /// Bytes of the dictionaries that this member has in memory now, including removed ones that it still needs.
+    pub fn dictionary_bytes(&self) -> usize {
+        self.parts.shared.history.dictionary_bytes()
     }
 
     /// The target version of an announced downgrade, if there is one.
@@ -342,7 +369,13 @@ impl View {
         self.parts.live_bytes
     }
 
-    /// The same with the size of leases: etcd's dbSizeInUse, which the quota limits.
+    /// The same after compression, with the dictionaries. Writes and compaction since this View can make it inexact.
+    pub fn stored_bytes(&self) -> u64 {
+        let saved = self.parts.shared.history.saved_bytes();
+        self.parts.live_bytes.saturating_sub(saved) + self.dictionary_bytes() as u64
+    }
+
+    /// [`Self::live_bytes`] with the size of leases: etcd's dbSizeInUse, which the quota limits.
     pub fn in_use_bytes(&self) -> u64 {
         self.parts.live_bytes + self.parts.lease_bytes
     }

@@ -17,7 +17,7 @@ use crate::error::FileError;
 
 /// The bucket with the version, and the keys there that matter here.
 const META: &[u8] = b"meta";
-const VERSION: &[u8] = b"storageVersion";
+pub(crate) const VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
 
 /// The beginning of a temporary file's name. If such a file is left over, etcd deletes it when it starts.

@@ -1,4 +1,4 @@
-//! The audit log: who was refused what, and who changed users, members and alarms.
+//! The audit log: who was refused what, and who changed users, quotas, members and alarms.
 //!
 //! These are log events with a target of their own, which `--audit-log` writes to a file. They name keys, but no values,
 //! passwords or tokens.
@@ -44,6 +44,7 @@ impl<'a> Write<'a> {
             Command::Alarm(change) => Some(Self::change(caller, change)),
             _ if caller.user.actor().is_none() => None,
             Command::Auth(change) => Some(Self::change(caller, change)),
+            Command::Quota(change) => Some(Self::change(caller, change)),
             command => {
                 let about = shown(&of_command(command, &|_lease| Vec::new()));
                 Some(Self { caller, about, is_notable: false, outcome: None })
@@ -51,7 +52,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// A change of users, roles, members or alarms.
+    /// A change of users, roles, quotas, members or alarms.
     pub(crate) fn change(caller: &'a Caller, change: &impl Debug) -> Self {
         Self { caller, about: format!("{change:?}"), is_notable: true, outcome: None }
     }

@@ -1,4 +1,4 @@
-//! Whether this member may serve clients: it is ready, its state is right, and it still belongs to its cluster.
+//! Whether this member may serve clients: it is ready and healthy, its state is right, and it still belongs to its cluster.
 //!
 //! A process that was frozen cannot be sure of the last. The other members may have gone on without it: an operator may
 //! have taken it for lost, and made a new cluster from another member with `--force-new-cluster`. So such a member
@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use crate::Caller;
 use crate::error::Unavailable;
 use crate::fence::Fence;
-use crate::limits::LOST_AFTER;
+use crate::health::{Condition, Health};
+use crate::limits::{FIRST_STATE_WAIT, LOST_AFTER};
 
 /// If the process did not run for longer than this, it was frozen.
 const STANDSTILL: Duration = Duration::from_secs(1);
@@ -30,29 +31,48 @@ pub(crate) const PULSE: Duration = Duration::from_millis(100);
 /// The conditions for serving clients. Tasks change them, and requests check them.
 pub(crate) struct Availability {
     fence: Fence,
+    health: Health,
     presence: Presence,
+    /// Begun once the state is one that the cluster had while this member belonged to it.
+    first_state: Shutdown,
+    /// Whether the member founds its cluster, so that there may be no state anywhere yet.
+    founds: bool,
     ready: watch::Sender<bool>,
     removed: Shutdown,
 }
 
 impl Availability {
     /// The availability of a member that is not ready yet.
-    pub(crate) fn new(fence: Fence) -> Self {
+    pub(crate) fn new(fence: Fence, health: Health, founds: bool) -> Self {
         let ready = watch::Sender::new(false);
-        Self { fence, presence: Presence::new(), ready, removed: Shutdown::new() }
+        Self {
+            fence,
+            health,
+            presence: Presence::new(),
+            first_state: Shutdown::new(),
+            founds,
+            ready,
+            removed: Shutdown::new(),
+        }
     }
 
     pub(crate) fn fence(&self) -> &Fence {
         &self.fence
     }
 
+    pub(crate) fn health(&self) -> &Health {
+        &self.health
+    }
+
     pub(crate) fn presence(&self) -> &Presence {
         &self.presence
     }
 
-    /// Whether this member finished recovery, has the quorum's state and is not stopping.
+    /// Whether this member finished recovery, has the quorum's state, is healthy and is not stopping.
     pub(crate) fn is_ready(&self) -> bool {
-        *self.ready.borrow() && !self.fence.is_raised()
+        *self.ready.borrow()
+            && !self.fence.is_raised()
+            && self.health.condition() == Condition::Healthy
     }
 
     pub(crate) fn readiness(&self) -> watch::Receiver<bool> {
@@ -61,6 +81,36 @@ impl Availability {
 
     pub(crate) fn set_ready(&self, ready: bool) {
         self.ready.send_replace(ready);
+    }
+
+    pub(crate) fn note_first_state(&self) {
+        self.first_state.begin();
+    }
+
+    /// Refuses while this member has no state yet. A client would take its empty store for the cluster's.
+    pub(crate) fn check_first_state(&self) -> Result<(), Unavailable> {
+        if self.first_state.is_begun() { Ok(()) } else { Err(Unavailable::NoStateYet) }
+    }
+
+    /// Whether this member has no state yet, although its cluster has one.
+    pub(crate) fn lacks_state(&self, has_leader: impl FnOnce() -> bool) -> bool {
+        !self.first_state.is_begun() && (!self.founds || has_leader())
+    }
+
+    /// Like [`Self::check_first_state`], after a short wait.
+    pub(crate) async fn await_first_state(&self) -> Result<(), Unavailable> {
+        let begun = tokio::time::timeout(FIRST_STATE_WAIT, self.first_state.begun());
+        Box::pin(begun).await.map_err(|_elapsed| Unavailable::NoStateYet)
+    }
+
+    /// Refuses while this member is sick.
+    pub(crate) fn check_health(&self) -> Result<(), Unavailable> {
+        self.health.sickness().map_or(Ok(()), |cause| Err(Unavailable::Sick(cause)))
+    }
+
+    /// Why health checks fail, apart from the cluster's alarms and its leader.
+    pub(crate) fn hindrance(&self) -> Option<Unavailable> {
+        self.health.condition().cause().map(Unavailable::Sick).or(self.check_first_state().err())
     }
 
     /// Returns once this member knows that it was removed from the cluster.

@@ -1,5 +1,5 @@
 //! The memory that clients' requests and answers may take on this member. A request takes its share before the memory is
-//! allocated, waits if there is none, and is refused after the request timeout.
+//! allocated, waits if there is none, and is refused after the request timeout. Waiting clients take turns.
 //!
 //! Budgets are taken in the order of the fields of [`Budgets`], and no request waits twice for the same one while it
 //! holds a share of it. So those who wait cannot block each other for ever.
@@ -9,13 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
 use kvd_core::limits::{ANSWER_BYTES_AHEAD, TXN_WORK_MAX};
 use kvd_net::{Client, Connection};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use crate::error::Unavailable;
+use crate::fair::{Demand, Flow, Permit, Semaphore, Trickle};
 use crate::limits::{
     BRIEF_WORK, DECODED_BYTES, MEDIUM_SHARES_BYTES, RECEIVED_BYTES, SMALL_SHARE_BYTES,
     SMALL_SHARES_BYTES, STALL_BYTES_PER_SECOND, STALL_GRACE, UNCOUNTED_BYTES, WAITING_BYTES,
@@ -46,6 +45,8 @@ pub struct Budgets {
     pub(crate) committed: Budget,
     /// Events, until all their watchers have them.
     pub(crate) events: Budget,
+    /// Holds writes back while their changes would pile up behind a checkpoint.
+    pub(crate) unsealed: Trickle,
     /// The most memory of one answer.
     pub answer_bytes_max: u64,
     /// The time that long steps have taken since the last pause.
@@ -73,6 +74,7 @@ impl Budgets {
             applying: single(BRIEF_WORK, TXN_WORK_MAX),
             committed: single(UNCOUNTED_BYTES, answer_bytes_max.saturating_mul(2)),
             events: single(WATCH_STREAM_BYTES_MIN as u64, WATCH_BYTES_MAX as u64),
+            unsealed: Trickle::new(),
             answer_bytes_max,
             stepped: tokio::sync::Mutex::default(),
         }
@@ -84,33 +86,37 @@ impl Budgets {
     }
 
     /// Takes the share for receiving a message. `buffered` is what its connection holds of it while it waits.
-    pub async fn receive(&self, bytes: u64, buffered: u64) -> Result<Share, Unavailable> {
-        if let Some(share) = self.received.try_take(bytes) {
-            return Ok(share);
-        }
-        let _waiting = self.waiting.try_take(buffered).ok_or(Unavailable::TooManyRequests)?;
-        self.received.take(bytes).await
-    }
-
-    /// Takes the share for decoding and serving a request. Connections take turns, so one with many requests does not
-    /// keep the others waiting.
-    pub async fn decode(
+    pub async fn receive(
         &self,
-        client: Option<&Client>,
+        flow: Flow,
         bytes: u64,
         buffered: u64,
     ) -> Result<Share, Unavailable> {
-        if let Some(share) = self.decoded.try_take(bytes) {
+        self.admit(&self.received, flow, bytes, buffered).await
+    }
+
+    /// The same for decoding and serving a request.
+    pub async fn decode(
+        &self,
+        flow: Flow,
+        bytes: u64,
+        buffered: u64,
+    ) -> Result<Share, Unavailable> {
+        self.admit(&self.decoded, flow, bytes, buffered).await
+    }
+
+    async fn admit(
+        &self,
+        budget: &Budget,
+        flow: Flow,
+        bytes: u64,
+        buffered: u64,
+    ) -> Result<Share, Unavailable> {
+        if let Some(share) = budget.try_take_in(Some(flow), bytes) {
             return Ok(share);
         }
         let _waiting = self.waiting.try_take(buffered).ok_or(Unavailable::TooManyRequests)?;
-        let in_turn = async {
-            let _turn =
-                OptionFuture::from(client.map(|client| client.connection.turn.lock())).await;
-            self.decoded.take(bytes).await
-        };
-        let share = Box::pin(timeout(self.decoded.patience, in_turn)).await;
-        share.map_err(|_elapsed| Unavailable::TooManyRequests)?
+        Box::pin(budget.wait(flow, bytes)).await
     }
 
     /// Runs a step that keeps this thread busy for milliseconds, such as unpacking a large message. Such steps take
@@ -142,9 +148,8 @@ pub struct Budget {
 #[derive(Debug)]
 struct Pool {
     share_bytes_max: u64,
-    /// The unit of permits is 1 KiB, because a semaphore hands out at most 2³² at once.
-    permits: u32,
-    free: Arc<Semaphore>,
+    bytes: u64,
+    free: Semaphore,
     waits: Mutex<Waits>,
 }
 
@@ -169,37 +174,42 @@ impl Budget {
     /// `classes` has the largest share and the bytes of each pool.
     pub(crate) fn new(patience: Duration, uncounted_bytes: u64, classes: &[(u64, u64)]) -> Self {
         let pools = classes.iter().map(|&(share_bytes_max, bytes)| {
-            let permits = permits(bytes);
-            let free = Arc::new(Semaphore::new(permits as usize));
-            Arc::new(Pool { share_bytes_max, permits, free, waits: Mutex::default() })
+            let free = Semaphore::new(bytes);
+            Arc::new(Pool { share_bytes_max, bytes, free, waits: Mutex::default() })
         });
         Self { patience, uncounted_bytes, pools: pools.collect() }
     }
 
     /// A share, if it is free now and no request waits for one. Otherwise it ends the connections of stalled clients.
     pub fn try_take(&self, bytes: u64) -> Option<Share> {
-        let Some((pool, permits)) = self.pool(bytes) else { return Some(Share::default()) };
-        let permit = Arc::clone(&pool.free).try_acquire_many_owned(permits);
-        let permit = permit.inspect_err(|_none_free| pool.end_stalled()).ok()?;
-        Some(Share::of(pool, permit))
+        self.try_take_in(None, bytes)
+    }
+
+    fn try_take_in(&self, flow: Option<Flow>, bytes: u64) -> Option<Share> {
+        let Some((pool, bytes)) = self.pool(bytes) else { return Some(Share::default()) };
+        let permit = pool.free.try_acquire(flow, bytes);
+        if permit.is_none() {
+            pool.end_stalled();
+        }
+        Some(Share::of(pool, permit?))
     }
 
     /// Waits for a share. Meanwhile it ends the connections of clients that keep theirs by stalling.
-    pub async fn take(&self, bytes: u64) -> Result<Share, Unavailable> {
-        if let Some(share) = self.try_take(bytes) {
+    pub async fn take(&self, flow: Flow, bytes: u64) -> Result<Share, Unavailable> {
+        if let Some(share) = self.try_take_in(Some(flow), bytes) {
             return Ok(share);
         }
         // Boxed, so that the future of each request stays small.
-        Box::pin(self.wait(bytes)).await
+        Box::pin(self.wait(flow, bytes)).await
     }
 
-    async fn wait(&self, bytes: u64) -> Result<Share, Unavailable> {
-        let Some((pool, permits)) = self.pool(bytes) else { return Ok(Share::default()) };
+    async fn wait(&self, flow: Flow, bytes: u64) -> Result<Share, Unavailable> {
+        let Some((pool, bytes)) = self.pool(bytes) else { return Ok(Share::default()) };
         let deadline = Instant::now() + self.patience;
-        let mut permit = std::pin::pin!(Arc::clone(&pool.free).acquire_many_owned(permits));
+        let mut permit = std::pin::pin!(pool.free.acquire(Demand { flow, cost: bytes }, bytes));
         while Instant::now() < deadline {
             pool.end_stalled();
-            if let Ok(Ok(permit)) = timeout(LOOK, permit.as_mut()).await {
+            if let Ok(permit) = timeout(LOOK, permit.as_mut()).await {
                 return Ok(Share::of(pool, permit));
             }
         }
@@ -209,31 +219,26 @@ impl Budget {
     /// The largest share that is free now.
     pub(crate) fn free_bytes(&self) -> u64 {
         let Some(pool) = self.pools.last() else { return self.uncounted_bytes };
-        let free = pool.free.available_permits();
-        if free < pool.permits as usize / 2 {
+        let free = pool.free.free();
+        if free < pool.bytes / 2 {
             pool.end_stalled();
         }
-        (free as u64 * 1024).max(self.uncounted_bytes)
+        free.max(self.uncounted_bytes)
     }
 
     /// Whether a share of this size would have to wait.
     pub(crate) fn lacks(&self, bytes: u64) -> bool {
-        self.pool(bytes)
-            .is_some_and(|(pool, permits)| pool.free.available_permits() < permits as usize)
+        self.pool(bytes).is_some_and(|(pool, bytes)| pool.free.free() < bytes)
     }
 
-    /// The pool and the permits of a share that is counted. A request that is larger than its pool runs alone.
-    fn pool(&self, bytes: u64) -> Option<(&Arc<Pool>, u32)> {
+    /// The pool and the bytes of a share that is counted. A request that is larger than its pool runs alone.
+    fn pool(&self, bytes: u64) -> Option<(&Arc<Pool>, u64)> {
         if bytes <= self.uncounted_bytes {
             return None;
         }
         let pool = self.pools.iter().find(|pool| bytes <= pool.share_bytes_max)?;
-        Some((pool, permits(bytes).min(pool.permits)))
+        Some((pool, bytes.min(pool.bytes)))
     }
-}
-
-fn permits(bytes: u64) -> u32 {
-    u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
 }
 
 impl Pool {
@@ -268,30 +273,29 @@ pub struct Share(Option<Taken>);
 #[derive(Debug)]
 struct Taken {
     pool: Arc<Pool>,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
     wait: Option<u64>,
 }
 
 impl Share {
-    fn of(pool: &Arc<Pool>, permit: OwnedSemaphorePermit) -> Self {
+    fn of(pool: &Arc<Pool>, permit: Permit) -> Self {
         Self(Some(Taken { pool: Arc::clone(pool), permit, wait: None }))
     }
 
     /// The bytes that are counted.
     pub fn bytes(&self) -> u64 {
-        self.0.as_ref().map_or(0, |taken| taken.permit.num_permits() as u64 * 1024)
+        self.0.as_ref().map_or(0, |taken| taken.permit.amount())
     }
 
     /// A share of no bytes, which can wait for another client that keeps this one; `None` if this one is not counted.
     pub(crate) fn another_holder(&self) -> Option<Self> {
-        let pool = &self.0.as_ref()?.pool;
-        Some(Self::of(pool, Arc::clone(&pool.free).try_acquire_many_owned(0).ok()?))
+        self.0.as_ref().map(|taken| Self::of(&taken.pool, taken.permit.empty()))
     }
 
     /// Gives back all but this many bytes.
     pub fn shrink(&mut self, bytes: u64) {
         if let Some(Taken { permit, .. }) = &mut self.0 {
-            drop(permit.split(permit.num_permits().saturating_sub(permits(bytes) as usize)));
+            permit.shrink(bytes);
         }
     }
 
@@ -355,15 +359,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_and_is_then_refused_while_smaller_ones_pass() {
         let budget = budget();
-        let whole = budget.take(1 << 30).await.unwrap();
+        let whole = budget.take(Flow::OWN, 1 << 30).await.unwrap();
         assert_eq!(
-            (whole.bytes(), budget.take(4 << 10).await.unwrap().bytes()),
+            (whole.bytes(), budget.take(Flow::OWN, 4 << 10).await.unwrap().bytes()),
             (64 << 10, 4 << 10)
         );
         let begun = Instant::now();
-        assert_eq!(budget.take(5 << 10).await.unwrap_err(), Unavailable::TooManyRequests);
+        assert_eq!(
+            budget.take(Flow::OWN, 5 << 10).await.unwrap_err(),
+            Unavailable::TooManyRequests
+        );
         assert_eq!(begun.elapsed(), PATIENCE);
-        let mut waiting = Box::pin(budget.take(5 << 10));
+        let mut waiting = Box::pin(budget.take(Flow::OWN, 5 << 10));
         assert!((&mut waiting).now_or_never().is_none());
         drop(whole);
         assert_eq!(waiting.await.unwrap().bytes(), 5 << 10);
@@ -397,7 +404,7 @@ mod tests {
             stalled.connection.hangup.begun().await;
             drop(first);
         };
-        let (share, ()) = tokio::join!(budget.take(20 << 10), connection);
+        let (share, ()) = tokio::join!(budget.take(Flow::OWN, 20 << 10), connection);
         assert!(share.is_ok() && !is_ended(&slow) && !is_ended(&done));
     }
 }

@@ -8,6 +8,8 @@ use kvd_core::ids::RequestId;
 use kvd_net::Client;
 use tokio::time::Instant;
 
+use crate::fair::{Flow, Kind};
+
 /// A client that did not say who it is.
 static NOBODY: Actor = Actor { user: String::new(), auth_revision: Actor::PRESENT };
 
@@ -67,6 +69,8 @@ pub struct Caller {
     pub call: &'static str,
     /// Where the request comes from; `None` for the process itself.
     pub client: Option<Arc<Client>>,
+    /// The kind of the request's first key.
+    pub kind: Kind,
     /// The request's id, if the client may send the request again.
     pub request_id: Option<RequestId>,
     /// The trace that records the request.
@@ -83,11 +87,20 @@ impl Caller {
         user: User::Own,
         call: "",
         client: None,
+        kind: Kind::NONE,
         request_id: None,
         trace: None,
         deadline: None,
         may_be_at_learner: false,
     };
+
+    /// The flow in which the request takes its turns.
+    #[must_use]
+    pub fn flow(&self) -> Flow {
+        let Some(actor) = self.user.actor() else { return Flow::OWN };
+        let user = Some(actor.user.as_str()).filter(|name| !name.is_empty());
+        Flow::of(user, self.client.as_deref()).of_kind(self.kind)
+    }
 
     /// Whether the client has stopped waiting.
     pub(crate) fn has_gone(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The cluster as this member knows it: the leader, the members, and their versions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,18 +9,20 @@ use kvd_core::ids::MemberId;
 use kvd_core::view::View;
 
 use crate::apply::Published;
+use crate::handover::Handovers;
 use crate::peer::pool::Peers;
 use crate::raft::Raft;
 
 /// How long the other members have to tell their versions.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The three sources of knowledge about the cluster. It has no state of its own; clones share the sources.
+/// The sources of knowledge about the cluster. It has no state of its own; clones share the sources.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
     pub(crate) published: Published,
+    pub(crate) handovers: Arc<Handovers>,
 }
 
 impl Cluster {
@@ -49,25 +52,7 @@ impl Cluster {
 
     /// A member's name; empty until the member has published it.
     pub(crate) fn name_of(&self, member: MemberId) -> String {
-        let view = self.view();
-        view.members().present.get(&member).map(|member| member.name.clone()).unwrap_or_default()
-    }
-
-    /// If this member leads, it hands leadership to the voter with the most of the log.
-    pub(crate) async fn resign(&self) {
-        if !self.leads() {
-            return;
-        }
-        let Some(target) = self.raft.transfer_targets().into_iter().next() else { return };
-        match self.raft.hand_over(target).await {
-            Ok(leader) => {
-                tracing::info!(%leader, name = self.name_of(leader), "leadership handed over")
-            }
-            Err(error) => {
-                let name = self.name_of(target);
-                tracing::warn!(%error, %target, name, "leadership was not handed over");
-            }
-        }
+        self.published.name_of(member)
     }
 
     /// Whether all members were last heard with at least this minor version of the protocol. A member that has never

@@ -78,6 +78,10 @@ pub struct NodeLimits {
     pub state_compare_interval: Duration,
     /// Whether a watch ends when its user loses the right to its keys; etcd lets it run on.
     pub ends_watches: bool,
+    /// Whether it compresses large values.
+    pub compresses: bool,
+    /// How often it checks whether a scrub is due and whether dictionaries are unused.
+    pub compression_poll: Duration,
 }
 
 impl NodeLimits {
@@ -86,6 +90,9 @@ impl NodeLimits {
         Duration::from_millis(5000 + 2 * self.election_ms)
     }
 }
+
+/// Returns a number of free bytes without blocking.
+pub type FreeBytes = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The environment of a member: real in production, simulated in the simulator.
 pub struct World {
@@ -101,6 +108,8 @@ pub struct World {
     pub wal: PathBuf,
     /// How long a simulated disk's syncs take.
     pub sync_delay: SyncDelay,
+    /// How long a simulated disk delays the next step of a checkpoint.
+    pub checkpoint_delay: SyncDelay,
     /// Bytes of one segment of the log.
     pub segment_bytes: u64,
     /// The notes for the member's next start.
@@ -111,6 +120,8 @@ pub struct World {
     pub space: watch::Receiver<Level>,
     /// Whether a checkpoint of so many bytes can be written.
     pub room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
+    /// Free bytes on the device at the last measurement.
+    pub free_bytes: FreeBytes,
     /// Random numbers, also for secrets.
     pub random: Random,
     /// Metrics.

@@ -4,6 +4,8 @@ use kvd_core::excess::Excess;
 use kvd_core::outcome::Rejection;
 use thiserror::Error;
 
+use crate::health::Sickness;
+
 /// Why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RequestError {
@@ -24,7 +26,7 @@ pub enum Unavailable {
     /// No leader is known.
     #[error("no leader")]
     NoLeader,
-    /// The leader changed while a read waited.
+    /// The leader changed while it answered a question that only a leader can answer.
     #[error("leader changed")]
     LeaderChanged,
     /// The log accepted the request, but it was not applied in time: it may still be applied.
@@ -42,7 +44,7 @@ pub enum Unavailable {
     /// The log never accepted the request: there was no leader to take it in time.
     #[error("context deadline exceeded")]
     DeadlineExceeded,
-    /// Too many entries wait to be applied.
+    /// Too many entries wait to be applied, or the request exceeds a rate limit.
     #[error("too many requests")]
     TooManyRequests,
     /// This member is shutting down.
@@ -51,6 +53,12 @@ pub enum Unavailable {
     /// This member's state differs from the majority's. Serving it would spread wrong data.
     #[error("the state of this member differs from the majority's")]
     Diverged,
+    /// This member cannot do its job, but the other members can. The request was not proposed.
+    #[error(transparent)]
+    Sick(Sickness),
+    /// This member is new, and lacks writes from before it joined. The request was not proposed.
+    #[error("this member is still fetching its first state")]
+    NoStateYet,
     /// Another cluster has taken over, so this one's keys and leases are stale.
     #[error("another cluster has taken over")]
     Moved,
@@ -60,16 +68,22 @@ pub enum Unavailable {
     /// Too few voters answer: a change of the membership could cost the cluster its majority.
     #[error("unhealthy cluster")]
     Unhealthy,
-    /// The maximum number of clients is already taking a snapshot.
-    #[error("too many snapshots are being taken")]
+    /// The queue of clients that wait for a snapshot is full.
+    #[error("too many clients wait for a snapshot")]
     TooManyBackups,
-    /// The client took its snapshot too slowly.
-    #[error("the snapshot was taken too slowly")]
+    /// The client took its snapshot too slowly, and the member needs the space that compaction would free.
+    #[error("the snapshot was read too slowly, and the member is short of space")]
     BackupTooSlow,
+    /// The client took nothing of its snapshot for long, and others wait.
+    #[error("the snapshot was not read for a minute, and other clients wait")]
+    BackupStalled,
     /// A member is too old to know users and roles.
     #[error("not capable")]
     NotCapable,
-    /// A member does not say whether it knows users and roles.
+    /// A member is too old to know quotas.
+    #[error("a member does not support quotas")]
+    QuotasUnknown,
+    /// A member does not say whether it knows users and roles, or quotas.
     #[error("a member does not answer")]
     MemberSilent,
     /// This member's disk is too full for requests that grow the store.
@@ -83,7 +97,7 @@ pub enum MoveRefused {
     /// This member does not lead.
     #[error("not leader")]
     NotLeader,
-    /// The target is no voter, or does not answer.
+    /// The target is no voter, does not answer, or is sick.
     #[error("bad leader transferee")]
     BadTransferee,
 }

@@ -8,6 +8,11 @@ use tokio::sync::watch;
 /// The error for which a member stops. It can come from any part of the member.
 pub type FatalError = Arc<dyn Error + Send + Sync>;
 
+/// The only error that a new start of the process can remedy. The process restarts itself, so it needs no supervisor.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Restart(pub(crate) String);
+
 /// A handle to the signal; clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct FatalSignal {

@@ -13,12 +13,14 @@ use crate::availability::Availability;
 use crate::budget::Budgets;
 use crate::cluster::Cluster;
 use crate::config::{MemberConfig, World};
+use crate::health::Health;
 use crate::leases::Leases;
 use crate::peer::identity::Identity;
 use crate::quorum::members::MemberChanges;
 use crate::quorum::propose::Proposer;
 use crate::quorum::reads::ReadRounds;
 use crate::raft::{Checkpoints, SnapshotSender};
+use crate::refusals::Refusals;
 use crate::threads::ReaderPool;
 use crate::watch::Watches;
 
@@ -30,11 +32,13 @@ pub(crate) struct Handles<'a> {
     pub(crate) own: Identity,
     pub(crate) cluster: Cluster,
     pub(crate) availability: Arc<Availability>,
+    pub(crate) health: Health,
     pub(crate) log: RaftLog,
     pub(crate) applier: Applier,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) snapshots: SnapshotSender,
     pub(crate) proposer: Arc<Proposer>,
+    pub(crate) refusals: Refusals,
     pub(crate) changes: Arc<MemberChanges>,
     pub(crate) rounds: ReadRounds,
     pub(crate) leases: Arc<Leases>,

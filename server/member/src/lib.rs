@@ -9,8 +9,10 @@
 //!   request                      the calls of clients
 //!   leases, watch
 //!   quorum                       proposals, read indexes, changes of the membership
+//!   handover                     which member should lead
 //!   raft                         consensus
 //!   apply, peer                  the only writer of the state; connections to other members
+//!   budget, fair                 the memory of requests; the order in which they wait
 //! ```
 
 mod agreement;
@@ -22,9 +24,12 @@ mod caller;
 mod cluster;
 pub mod config;
 pub mod error;
+pub mod fair;
 pub mod fatal;
 pub mod fence;
 mod handles;
+pub mod handover;
+pub mod health;
 pub mod leases;
 pub mod lifecycle;
 pub mod limits;
@@ -34,6 +39,7 @@ pub mod peer;
 pub mod peer_side;
 mod quorum;
 mod raft;
+pub mod refusals;
 pub mod request;
 pub mod stores;
 mod tasks;

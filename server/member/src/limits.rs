@@ -19,6 +19,14 @@ pub(crate) const FORWARD_BYTES_MAX: usize = 1 << 20;
 /// Proposals in one call to the leader, and proposals that wait for the next call. Beyond that, callers wait.
 pub(crate) const FORWARD_PROPOSALS_MAX: usize = 1024;
 
+/// The newest entries of the log whose tickets a member remembers. If a leader fails, the outcome of a forwarded write
+/// that lies further back is unknown.
+pub(crate) const TICKETS_REMEMBERED: usize = 16_384;
+
+/// Processes of other members whose last call a leader remembers, to recognize a repeated one. Beyond that, it forgets
+/// the process that it heard first, which has ended long ago.
+pub(crate) const SENDERS_REMEMBERED: usize = 1024;
+
 /// Bytes of one message between members. No flag changes this: a member with a lower limit would refuse its leader's
 /// entries for ever.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 << 20;
@@ -29,11 +37,69 @@ pub(crate) const SLOW_LINE_BYTES_PER_MS: u64 = 256;
 /// How long it may take to connect to a peer.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The shortest wait for a disk that makes a leader hand over. It is no less than the interval at which an idle member
+/// probes its disk, so that a stall of all disks shows on all members by then.
+pub(crate) const LEADER_STALL_MIN: Duration = Duration::from_millis(250);
+
+/// The usual duration of a sync from which a disk may count as slow; etcd's recommendation. Below it, differences are
+/// noise.
+pub(crate) const SLOW_SYNC_MIN: Duration = Duration::from_millis(10);
+
+/// A disk counts as slow or stalled only if it takes this many times as long as another voter's.
+pub(crate) const SLOWER_FACTOR: u32 = 10;
+
+/// How long a member that gave up leadership because it was sick is the last choice as a leader. The time doubles with
+/// each relapse, up to [`PROBATION_MAX`].
+pub(crate) const PROBATION: Duration = Duration::from_secs(10);
+
+/// The longest probation. A member's relapses are forgotten once its last probation has been over for this long.
+pub(crate) const PROBATION_MAX: Duration = Duration::from_secs(3600);
+
 /// How long a starting member waits for another one to identify itself.
 pub(crate) const GREETING: Duration = Duration::from_millis(1500);
 
+/// Pause of a member that has lost its log, before it asks the others again for a leader or for a newer term.
+pub(crate) const REPAIR_RETRY: Duration = Duration::from_secs(1);
+
 /// How long `--force-new-cluster` looks for members that do not answer before it treats them as lost.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(3);
+
+/// The shortest wait for the disk that counts as a stall; half an election timeout if that is longer. Beyond it, a member
+/// refuses requests if the other members can serve them.
+pub(crate) const STALL_MIN: Duration = Duration::from_millis(500);
+
+/// How long the data directory's device may stall unnoticed while the log has its own, and applying does not wait.
+pub(crate) const STATE_STALL_GRACE: Duration = Duration::from_secs(1);
+
+/// Time without a sync after which a member probes its disk. With [`STALL_MIN`], it notices a stall within a second.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Syncs of which the median is a disk's usual time. Older ones are forgotten.
+pub(crate) const SYNC_SAMPLES: usize = 9;
+
+/// Bytes of a frame up to which its sync is such a sample. Larger ones measure the load, not the disk.
+pub(crate) const SYNC_SAMPLE_BYTES_MAX: u64 = 256 << 10;
+
+/// How long the longest wait for the disk is remembered, so that equally slow disks never look different.
+pub(crate) const WAIT_REMEMBERED: Duration = Duration::from_secs(2);
+
+/// How long a sick member must be well before it serves again. Each relapse doubles that.
+pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(1);
+
+/// The longest such time.
+pub(crate) const HEALTHY_AFTER_MAX: Duration = Duration::from_secs(4);
+
+/// A member that falls sick again within this time has a relapse.
+pub(crate) const RELAPSE_WITHIN: Duration = Duration::from_secs(15);
+
+/// How long a call may still wait on a sick member. Beyond that, it ends with the code `Unavailable`.
+pub(crate) const SICK_CALL_GRACE: Duration = Duration::from_millis(250);
+
+/// How long a call waits for a new member's first state, which a small cluster sends in less. Beyond that, it is refused.
+pub(crate) const FIRST_STATE_WAIT: Duration = Duration::from_millis(500);
+
+/// How long a request for the status waits for the size of the state. Beyond that, it gets the last known size.
+pub(crate) const SIZE_WAIT: Duration = Duration::from_millis(200);
 
 /// Entries applied between two published Views: publishing each entry by itself would cost too much.
 pub const APPLY_SLICE_ENTRIES: usize = 64;
@@ -46,15 +112,19 @@ pub(crate) const APPLY_AT_ONCE_ENTRIES_MAX: usize = 32;
 /// disk.
 pub const CHECKPOINT_BYTES: u64 = 8 << 20;
 
-/// Bytes of changes in no durable checkpoint at which applying waits for the checkpoint in flight, so that a disk that
-/// is slower than the clients does not fill the memory.
-pub const UNSEALED_BYTES_MAX: u64 = 2 * CHECKPOINT_BYTES;
+/// Bytes of changes in no durable checkpoint from which this member's clients write only a trickle, until the checkpoint in
+/// flight is durable.
+pub(crate) const UNSEALED_BYTES_TRICKLE: u64 = 2 * CHECKPOINT_BYTES;
+
+/// Bytes of such changes at which applying waits for that checkpoint, so that a disk that is slower than the clients of
+/// other members does not fill the memory. Then all clients of this member wait.
+pub const UNSEALED_BYTES_MAX: u64 = 6 * CHECKPOINT_BYTES;
 
 /// Bytes of such changes at which applying waits even within a batch: a few small entries can delete or copy much.
-pub(crate) const UNSEALED_BYTES_WITHIN_BATCH_MAX: u64 = 4 * UNSEALED_BYTES_MAX;
+pub(crate) const UNSEALED_BYTES_WITHIN_BATCH_MAX: u64 = 8 * CHECKPOINT_BYTES;
 
 /// Bytes of such changes from which the checkpoint in flight makes no more pauses. Its pauses keep writes quick, but
-/// beyond [`UNSEALED_BYTES_MAX`] they would stop them.
+/// beyond [`UNSEALED_BYTES_TRICKLE`] they would hold them up.
 pub(crate) const UNSEALED_BYTES_URGENT: u64 = CHECKPOINT_BYTES + CHECKPOINT_BYTES / 4;
 
 /// A changed state is checkpointed at least this often, so that a start has little to replay.
@@ -67,6 +137,34 @@ pub const APPLY_GAP_MAX: u64 = 5000;
 /// Bytes of proposals in flight on one member. More wait for their turn: a few thousand of the largest writes would
 /// take gigabytes of memory.
 pub const PROPOSAL_BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
+
+/// The cost of a request apart from its bytes and keys. A small put takes as long as so many bytes of a large one.
+pub(crate) const CALL_COST: u64 = 2 << 10;
+
+/// The cost of each key that a write visits.
+pub(crate) const KEY_COST: u64 = 128;
+
+/// The cost of the writes that may be in flight whatever their latency. With less, their batches would be too small.
+pub(crate) const WRITE_WINDOW_MIN: u64 = 64 * CALL_COST;
+
+/// The same for the reads that wait for a read index.
+pub(crate) const READ_WINDOW_MIN: u64 = 128 * CALL_COST;
+
+/// How long requests may queue behind a throttle. Further ones wait in front of it, in a fair order.
+pub(crate) const FAIR_SLACK: Duration = Duration::from_millis(50);
+
+/// The same while a client is there that asks for much less than the others. It is not the rule, because smaller batches
+/// cost throughput.
+pub(crate) const FAIR_SLACK_FOR_MODEST: Duration = Duration::from_millis(3);
+
+/// The cost of the writes that pass in each [`TRICKLE_STEP`] while a checkpoint is overdue, or one larger write.
+pub(crate) const TRICKLE_COST: u64 = 8 << 10;
+
+/// See [`TRICKLE_COST`].
+pub(crate) const TRICKLE_STEP: Duration = Duration::from_millis(1);
+
+/// The highest cost of a write that trickles. Larger ones wait for the checkpoint.
+pub(crate) const TRICKLE_COST_MAX: u64 = 32 << 10;
 
 /// Percentage of the quota above which the log warns once; a metric stays set as long as it lasts.
 pub(crate) const QUOTA_WARNING_PERCENT: u64 = 80;
@@ -99,6 +197,25 @@ pub(crate) const HISTORY_REVISIONS_PER_KEY: u64 = 4;
 
 /// A state is not rewritten if that would free fewer bytes than this.
 pub(crate) const RECLAIM_WORTH_BYTES: u64 = 32 << 20;
+
+/// Bytes of values that a write compresses on the thread that serves clients, in less than a millisecond. More are
+/// compressed by a reader's thread.
+pub(crate) const COMPRESS_AT_ONCE_BYTES_MAX: usize = 64 << 10;
+
+/// Pause after a dictionary could not be added, so that a cluster that refuses writes is not asked for each value.
+pub(crate) const DICTIONARY_RETRY: Duration = Duration::from_secs(1);
+
+/// How often a member checks whether a scrub is due and whether dictionaries are unused.
+pub const COMPRESSION_POLL: Duration = Duration::from_secs(10);
+
+/// Time from the end of a scrub until the next one.
+pub(crate) const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// The most plain bytes that a scrub reads in a microsecond, which is megabytes in a second.
+pub(crate) const SCRUB_BYTES_PER_MICRO: u64 = 32;
+
+/// The shortest pause after a step of a scrub, in multiples of that step's length.
+pub(crate) const SCRUB_PAUSE: u32 = 3;
 
 /// Clients that may wait until disk space is freed; further clients wait to be queued.
 pub(crate) const RECLAIM_ASKED_MAX: usize = 16;
@@ -138,15 +255,21 @@ pub(crate) const STATE_REBUILDS_FORGOTTEN_AFTER: Duration = Duration::from_secs(
 /// freed.
 pub(crate) const COMPACTION_BLOCKED_TOLD_AFTER: Duration = Duration::from_secs(60);
 
-/// Bytes of log above which a follower that cannot keep up is sent the state instead of entries, so that the log can be
-/// purged.
-pub(crate) const LOG_BYTES_MAX: u64 = 5 << 28;
+/// The most bytes of log that are kept for a follower that is slow or that receives a state, if the log has these bytes
+/// and the device has those free. Beyond it, the follower is sent a newer state.
+///
+/// A large store takes minutes to send, so a fixed limit would keep a member from ever catching up under load. A quarter
+/// leaves room for the store to grow, and to be copied.
+pub(crate) fn log_bytes_max(log_bytes: u64, free_bytes: u64) -> u64 {
+    const BYTES_MIN: u64 = 1 << 30;
+    BYTES_MIN.max(log_bytes.saturating_add(free_bytes) / 4)
+}
+
+/// Bytes by which the log may exceed that limit before a slow follower is given up, because the log is purged in steps.
+pub(crate) const LOG_SLACK_BYTES: u64 = 256 << 20;
 
 /// The most bytes of log kept because the journal of the backup lacks them.
 pub(crate) const LOG_RETAINED_FOR_BACKUP_BYTES: u64 = 256 << 20;
-
-/// The most bytes of log kept while a snapshot is sent to a peer that will need the entries after it.
-pub(crate) const LOG_RETAINED_FOR_SNAPSHOT_BYTES: u64 = 1 << 30;
 
 /// The most leases that one entry renews: a few kilobytes, applied in well under a millisecond.
 pub const LEASE_RENEWALS_PER_ENTRY_MAX: usize = 1000;
@@ -154,15 +277,20 @@ pub const LEASE_RENEWALS_PER_ENTRY_MAX: usize = 1000;
 /// Renewals that may wait for an entry on the leader; more wait to be let in.
 pub(crate) const LEASE_RENEWALS_WAITING_MAX: usize = 65_536;
 
-/// Leases that are ended after one confirmation of leadership; etcd's `leaseRevokeRate`.
-pub(crate) const LEASE_EXPIRIES_PER_PASS: usize = 500;
+/// Expired leases in the first and smallest batch. Further ones wait for the next batch.
+pub(crate) const LEASE_BATCH_MIN: usize = 4;
 
-/// Ends of leases in flight at once. etcd allows 16; with fewer, a client's write waits for fewer.
-pub(crate) const LEASE_EXPIRIES_IN_FLIGHT: usize = 4;
+/// Expired leases in the largest batch. It stays below [`APPLY_GAP_MAX`], beyond which clients' writes are refused.
+pub(crate) const LEASE_BATCH_MAX: usize = 2048;
+const _: () = assert!(2 * LEASE_BATCH_MAX as u64 <= APPLY_GAP_MAX, "room for clients' writes");
 
-/// The least time that so many ends in flight take. So at most 1,000 leases end per second, as in etcd, and a hundred
-/// thousand leases that are overdue together leave most of the log to the clients.
-pub(crate) const LEASE_EXPIRY_PACE: Duration = Duration::from_millis(4);
+/// How much longer than a single write a batch of expired leases may take, or as long again if a write takes longer than
+/// this. A client's write waits for at most one batch. Beyond it, the next batch is smaller.
+pub(crate) const LEASE_BATCH_DELAY: Duration = Duration::from_millis(3);
+
+/// Bytes that the keys of expired leases in flight take in memory: some thousand keys. Further leases wait, but a single
+/// lease ends whatever its size.
+pub(crate) const LEASE_BATCH_KEY_BYTES: u64 = 1 << 20;
 
 /// The most leases whose remaining time one entry notes. There is at most one such entry per
 /// [`LEASE_REMAINING_INTERVAL`]: a million leases take a quarter of an hour, and leave the log to the clients.
@@ -177,11 +305,17 @@ pub(crate) const LEASE_REMAINING_LOOKED_AT_MAX: usize = 20_000;
 /// Leases read under one hold of the clock's lock: the applier may have to wait that long.
 pub(crate) const LEASE_PAGE: usize = 2000;
 
-/// Snapshots that clients may take at a time: each keeps compaction from freeing anything.
+/// Snapshots that clients may take at a time: each keeps compaction from freeing anything. Further clients wait.
 pub(crate) const BACKUPS_MAX: usize = 2;
 
-/// Bytes per second below which a client that takes a snapshot or a large answer is cut off once [`TAKING_GRACE`] is over,
-/// because compaction frees nothing meanwhile.
+/// Clients that may wait for a snapshot: installers ask one member from all hosts at once. Further ones are refused.
+pub(crate) const BACKUPS_WAITING_MAX: usize = 64;
+
+/// How long a client may take no part of its snapshot while others wait for its turn. Beyond it, the transfer is aborted.
+pub(crate) const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Bytes per second below which a client that takes a large answer is cut off once [`TAKING_GRACE`] is over, because
+/// compaction frees nothing meanwhile. A snapshot is only cut off if the member needs that space.
 pub(crate) const TAKEN_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
 /// See [`TAKEN_BYTES_PER_SECOND_MIN`].
@@ -229,6 +363,10 @@ pub(crate) const PROPOSAL_BYTE_WORK: u64 = 4;
 
 /// Bytes of memory up to which an answer is built before it has its share of the budget.
 pub(crate) const BRIEF_ANSWER_BYTES: u64 = 4 << 20;
+
+/// Keys that a follower visits for a spare answer, which it needs only if its leader fails. The answer's bytes are limited
+/// by [`BRIEF_ANSWER_BYTES`]. Beyond either, the client would learn only that its write was applied.
+pub(crate) const SPARE_ANSWER_KEYS: u64 = 1024;
 
 /// Lists of all leases that are built at a time. Further ones wait.
 pub(crate) const LEASE_LISTS_MAX: usize = 2;

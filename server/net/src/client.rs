@@ -18,13 +18,21 @@ pub struct Client {
 }
 
 /// The state that the requests of one connection share. It does not distinguish clients, so all are equal.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Connection {
+    /// No other connection of this process has the same number.
+    pub number: u64,
     /// Ends the connection.
     pub hangup: Shutdown,
-    /// Held by the one request that waits for the memory to be decoded.
-    pub turn: Arc<tokio::sync::Mutex<()>>,
     moved: Arc<AtomicU64>,
+}
+
+impl Default for Connection {
+    fn default() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        Self { number, hangup: Shutdown::new(), moved: Arc::default() }
+    }
 }
 
 impl Connection {

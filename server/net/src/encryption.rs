@@ -11,7 +11,7 @@ use anyhow::Context;
 use kvd_config::{Config, SelfSigned, TlsConfig, Url};
 use kvd_telemetry::metrics::TlsMeters;
 use kvd_tls::issue::{Order, self_signed};
-use kvd_tls::{Acceptor, Certificate, Connector, Expiry, Refreshed, Source, date, now};
+use kvd_tls::{Acceptor, Certificate, Connector, Expiry, Refreshed, Source, Warning, date, now};
 
 use crate::shutdown::Shutdown;
 
@@ -58,6 +58,7 @@ impl Encryption {
             };
             if refreshed.contains(&Refreshed::Replaced) {
                 meters.reloaded(true);
+                meters.forget_warnings(i64::MAX);
                 tracing::info!("certificates have changed: new connections use them");
             }
             // Ports and connections may use the same files.
@@ -70,6 +71,8 @@ impl Encryption {
                     "certificates have changed, but cannot be used: the old ones stay in use"
                 );
             }
+            meters.forget_warnings(now() - DAY);
+            self.warnings().for_each(|warning| warn_of(&warning, &meters));
             for expiry in self.expiries() {
                 note(&expiry, &meters, &mut warned);
             }
@@ -88,6 +91,18 @@ impl Encryption {
     fn expiries(&self) -> impl Iterator<Item = Expiry> {
         let acceptors = self.clients.iter().chain(&self.peers).flat_map(|one| one.expiries());
         acceptors.chain(self.connector.iter().flat_map(|one| one.expiries()))
+    }
+
+    fn warnings(&self) -> impl Iterator<Item = Warning> {
+        let acceptors = self.clients.iter().chain(&self.peers).flat_map(|one| one.warnings());
+        acceptors.chain(self.connector.iter().flat_map(|one| one.warnings()))
+    }
+}
+
+/// Reports a weak certificate: in the log once, and in the metrics until it was not seen for a day.
+pub(crate) fn warn_of(warning: &Warning, meters: &TlsMeters) {
+    if meters.warns(&warning.owner, &warning.fault, now()) {
+        tracing::warn!(warning = %warning, "a certificate should be replaced");
     }
 }
 

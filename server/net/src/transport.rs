@@ -70,14 +70,22 @@ pub struct Tcp {
     pub reuse_port: bool,
     /// Networks from which connections are accepted, besides this host; empty for any.
     pub allowed: Arc<[Network]>,
+    /// The address that connections come from; `None` if the system chooses it.
+    pub source: Option<IpAddr>,
 }
 
 impl Net for Tcp {
     fn connect(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<BoxIo>> {
+        let source = self.source;
         Box::pin(async move {
-            let stream = TcpStream::connect((host.as_str(), port)).await?;
-            stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as BoxIo)
+            let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no such address");
+            for address in lookup_host((host.as_str(), port)).await? {
+                match connect_to(address, source).await {
+                    Ok(stream) => return Ok(Box::new(stream) as BoxIo),
+                    Err(error) => last = error,
+                }
+            }
+            Err(last)
         })
     }
 
@@ -100,6 +108,23 @@ impl Net for Tcp {
     fn place(&self, url: &str) -> String {
         kvd_config::with_address(url)
     }
+}
+
+/// A source of the other IP version is of no use, so the system then chooses one.
+async fn connect_to(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+        // Its own kind of error: a caller takes some others as a sign that the other process is gone.
+        let explain = |error| {
+            io::Error::other(format!(
+                "cannot call from {source}, as SetMemberLocalAddr asks: {error}"
+            ))
+        };
+        socket.bind(SocketAddr::new(source, 0)).map_err(explain)?;
+    }
+    let stream = socket.connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 /// Listens on an address. As in Go, `0.0.0.0` and `::` both mean all IPv4 and IPv6 addresses, or only those of IPv4 if
@@ -214,6 +239,20 @@ impl Drop for UnixListen {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn calls_come_from_the_given_address() {
+        let listener = listen_at("127.0.0.1:0".parse().unwrap(), false).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let from = |source: &str| {
+            Tcp { source: source.parse().ok(), ..Tcp::default() }
+                .connect("127.0.0.1".to_owned(), port)
+        };
+        let _client = from("127.0.0.9").await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1.ip().to_string(), "127.0.0.9");
+        let error = from("192.0.2.1").await.err().unwrap().to_string();
+        assert!(error.starts_with("cannot call from 192.0.2.1"), "{error}");
+    }
 
     #[tokio::test]
     async fn accepted_connections_are_kept_alive() {

@@ -15,6 +15,11 @@ image:
 deployment:
   # Number of members: 1, 3, 5 or 7. To change it later, see "Adding and removing members" in README.md.
   replicaCount: 3
+  # An admission policy makes a rollout wait while the next restart would cost the quorum. It belongs to no namespace, so
+  # turn it off if you may change only your own. See "Upgrades" in README.md.
+  admissionPolicy: true
+  # Lets `helm upgrade` change the pods although a member is down. Only the admission policy then keeps the quorum.
+  upgradeWhileDown: false
   # "required": two members never run on the same host. "preferred": they do if there are too few hosts.
   separateHosts: required
   # The same for zones, where "required" spreads the members evenly, and needs hosts with a zone's label.

@@ -1,5 +1,5 @@
 //! Steps before and after the handler of every gRPC call: unknown methods, checks of the metadata, the caller's
-//! deadline, and metrics.
+//! deadline, the end of calls on a sick member, and metrics.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use kvd_net::Client;
 use kvd_telemetry::metrics::{MethodFigures, Metrics};
 use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::call::Call;
 use super::limits::{GRPC_OVERHEAD_BYTES, LASTING_CALL_BYTES, txn_parts_max};
@@ -73,7 +73,15 @@ impl Interceptor {
         let client = request.extensions().get::<Arc<Client>>().cloned();
         let entered = self.enter(method, request.headers(), client, span.as_ref()).await;
         let metrics = Arc::clone(&self.metrics);
-        let mut observation = Observation { method, figures, begun, metrics, span, claim: None };
+        let mut observation = Observation {
+            method,
+            figures,
+            begun,
+            metrics,
+            span,
+            claim: None,
+            code: Code::Cancelled,
+        };
         let call = match entered.and_then(|caller| self.call(caller, request, &observation)) {
             Ok(call) => call,
             Err(refused) => return observation.until_end_of(refusal(refused)),
@@ -81,7 +89,11 @@ impl Interceptor {
         observation.claim.clone_from(&call.claim);
         let until = call.caller.deadline;
         let answer = pin!(service(call).map(|answer| answer.unwrap_or_else(refusal)));
-        let response = deadline::within(until, answer).await;
+        let response = tokio::select! {
+            biased;
+            response = deadline::within(until, answer) => response,
+            cause = self.node.door().gives_up(), if !method.reports_health() => refusal(status::given_up(cause)),
+        };
         observation.until_end_of(match until.filter(|_| !method.is_unary()) {
             Some(deadline) => deadline::end_at(deadline, response),
             None => response,
@@ -102,7 +114,7 @@ impl Interceptor {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         }
         let entered = self.node.door().enter(needs(method, headers), method.id.name, client).await;
-        let mut caller = entered.map_err(status::status)?;
+        let mut caller = entered.map_err(status::not_admitted)?;
         caller.trace = span.map(Span::trace);
         caller.deadline = deadline::of(headers);
         if method.right != Right::Nothing && !method.has_many_requests() {
@@ -140,7 +152,7 @@ impl Interceptor {
             txn_parts_max: method.has(Flag::Transaction).then(|| txn_parts_max(limits.txn_ops_max)),
         };
         let body = observation.received(body);
-        let requests = Incoming::new(intake, caller.client.clone(), &head.headers, body)?;
+        let requests = Incoming::new(intake, &caller, &head.headers, body)?;
         Ok(Call { method, caller, head, requests, claim })
     }
 
@@ -185,6 +197,7 @@ fn unknown_text(unknown: Unknown<'_>) -> Status {
 fn needs(method: &Method, headers: &HeaderMap) -> Needs {
     Needs {
         state: !method.reports_health(),
+        health: method.needs_health(),
         vote: !method.has(Flag::OnLearners),
         leader: caller::wants_leader(headers),
     }

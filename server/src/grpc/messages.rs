@@ -10,7 +10,7 @@ use tonic::Status;
 pub(super) const PREFIX_BYTES: usize = 5;
 
 /// The bytes in front of a message of this length that is not compressed. The message must be smaller than 4 GiB.
-pub(super) fn prefix(length: u64) -> [u8; PREFIX_BYTES] {
+pub(crate) fn prefix(length: u64) -> [u8; PREFIX_BYTES] {
     let [first, second, third, fourth] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [0, first, second, third, fourth]
 }

@@ -2,7 +2,7 @@
 
 use kvd_telemetry::metrics::GrpcMethod;
 
-use self::Flag::{Audited, Lists, OnLearners, Transaction, Waits};
+use self::Flag::{Audited, Lists, OnLearners, OnSick, Transaction, Waits};
 
 /// A row of [`METHODS`].
 #[derive(Debug)]
@@ -18,6 +18,8 @@ pub(crate) struct Method {
 pub(super) enum Flag {
     /// A learner serves it. As in etcd, these are methods that need no leader; of ranges, only serializable ones.
     OnLearners,
+    /// A sick member tries to serve it, because it usually needs no entry. So it does with all that a learner serves.
+    OnSick,
     /// It has one response, for which it waits as long as its client likes.
     Waits,
     /// The audit log records each call that is permitted. The member records writes by itself.
@@ -75,6 +77,11 @@ impl Method {
         matches!(self.id.service, MAINTENANCE | HEALTH)
     }
 
+    /// Whether a sick member refuses it without looking at its request.
+    pub(super) fn needs_health(&self) -> bool {
+        !self.has(OnLearners) && !self.has(OnSick) && !self.reports_health()
+    }
+
     /// Whether its errors lose their codes: see [`super::status::plain`].
     pub(super) fn has_plain_errors(&self) -> bool {
         matches!(self.id.service, LOCK | ELECTION)
@@ -104,6 +111,7 @@ const LOCK: &str = "v3lockpb.Lock";
 const ELECTION: &str = "v3electionpb.Election";
 const SESSIONS: &str = "kvd.v1.Sessions";
 const MEMBERS: &str = "kvd.members.v1.Members";
+const QUOTAS: &str = "kvd.quota.v1.Quotas";
 const HEALTH: &str = "grpc.health.v1.Health";
 
 const UNARY: &str = "unary";
@@ -131,13 +139,13 @@ pub(super) const METHODS: &[Method] = &[
     method(WATCH, "Watch", BIDI_STREAM, Right::ByContent, &[]),
     method(LEASE, "LeaseGrant", UNARY, Right::User, &[]),
     method(LEASE, "LeaseRevoke", UNARY, Right::ByContent, &[]),
-    method(LEASE, "LeaseKeepAlive", BIDI_STREAM, Right::ByContent, &[]),
+    method(LEASE, "LeaseKeepAlive", BIDI_STREAM, Right::ByContent, &[OnSick]),
     method(LEASE, "LeaseTimeToLive", UNARY, Right::ByContent, &[Lists]),
     method(LEASE, "LeaseLeases", UNARY, Right::ByContent, &[Lists]),
     method(CLUSTER, "MemberAdd", UNARY, Right::Root, &[]),
     method(CLUSTER, "MemberRemove", UNARY, Right::Root, &[]),
     method(CLUSTER, "MemberUpdate", UNARY, Right::Root, &[]),
-    method(CLUSTER, "MemberList", UNARY, Right::User, &[]),
+    method(CLUSTER, "MemberList", UNARY, Right::User, &[OnSick]),
     method(CLUSTER, "MemberPromote", UNARY, Right::Root, &[]),
     method(MAINTENANCE, "Alarm", UNARY, Right::ByContent, &[]),
     method(MAINTENANCE, "Status", UNARY, Right::User, &[OnLearners]),
@@ -172,10 +180,13 @@ pub(super) const METHODS: &[Method] = &[
     method(ELECTION, "Observe", SERVER_STREAM, Right::ByContent, &[]),
     method(ELECTION, "Resign", UNARY, Right::ByContent, &[]),
     method(SESSIONS, "Open", UNARY, Right::User, &[]),
-    method(MEMBERS, "Progress", UNARY, Right::User, &[]),
+    method(MEMBERS, "Progress", UNARY, Right::User, &[OnSick]),
     method(MEMBERS, "MemberAddFor", UNARY, Right::Root, &[]),
     method(MEMBERS, "Steps", UNARY, Right::User, &[OnLearners]),
     method(MEMBERS, "RevisionAt", UNARY, Right::User, &[OnLearners]),
+    method(QUOTAS, "QuotaSet", UNARY, Right::Root, &[]),
+    method(QUOTAS, "QuotaRemove", UNARY, Right::Root, &[]),
+    method(QUOTAS, "QuotaList", UNARY, Right::Root, &[Lists]),
     method(HEALTH, "Check", UNARY, Right::Nothing, &[OnLearners]),
     method(HEALTH, "Watch", SERVER_STREAM, Right::Nothing, &[OnLearners]),
 ];
@@ -197,6 +208,6 @@ mod tests {
         );
         assert_eq!(method_of("/a.B/C"), Err(Unknown::Service("a.B")));
         assert_eq!(method_of("/"), Err(Unknown::Service("")));
-        assert_eq!(METHODS.len(), 56);
+        assert_eq!(METHODS.len(), 59);
     }
 }

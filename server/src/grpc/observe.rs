@@ -15,11 +15,11 @@ use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::messages::Messages;
+use super::messages::{Messages, PREFIX_BYTES};
 use super::methods::Method;
 use super::retained::Claim;
 
-/// The metrics and the trace of a call that has not ended yet.
+/// The metrics and the trace of a call. The call ends when this is dropped.
 pub(super) struct Observation {
     /// The method.
     pub(super) method: &'static Method,
@@ -33,6 +33,8 @@ pub(super) struct Observation {
     pub(super) span: Option<Span>,
     /// The memory of a lasting call; it is free again when the call ends.
     pub(super) claim: Option<Arc<Claim>>,
+    /// `Cancelled` until the call has its status, because the caller may leave before that.
+    pub(super) code: Code,
 }
 
 impl Observation {
@@ -57,7 +59,13 @@ impl Observation {
     }
 
     fn ended(mut self, code: Code) {
-        let (calls, took) = (self.metrics.calls(), self.begun.elapsed());
+        self.code = code;
+    }
+}
+
+impl Drop for Observation {
+    fn drop(&mut self) {
+        let (calls, took, code) = (self.metrics.calls(), self.begun.elapsed(), self.code);
         self.figures.handled(code as i32).inc();
         calls.ended(&self.method.id, took);
         if took > calls.slow && self.method.is_unary() {
@@ -92,7 +100,7 @@ impl HttpBody for Received {
         {
             let begun = self.messages.begun_in(data);
             self.figures.received.inc_by(begun);
-            self.metrics.calls().received_bytes.inc_by(data.len() as u64);
+            self.metrics.calls().received_bytes.inc_by(payload_bytes(data, begun));
         }
         polled
     }
@@ -117,8 +125,9 @@ impl HttpBody for Sent {
         let polled = Pin::new(&mut sent.body).poll_frame(context);
         let Poll::Ready(Some(Ok(frame))) = &polled else { return polled };
         if let (Some(data), Some(call)) = (frame.data_ref(), &sent.call) {
-            call.figures.sent.inc_by(sent.messages.begun_in(data));
-            call.metrics.calls().sent_bytes.inc_by(data.len() as u64);
+            let begun = sent.messages.begun_in(data);
+            call.figures.sent.inc_by(begun);
+            call.metrics.calls().sent_bytes.inc_by(payload_bytes(data, begun));
         }
         if let Some(code) = frame.trailers_ref().and_then(code)
             && let Some(call) = sent.call.take()
@@ -137,12 +146,9 @@ impl HttpBody for Sent {
     }
 }
 
-impl Drop for Sent {
-    fn drop(&mut self) {
-        if let Some(call) = self.call.take() {
-            call.ended(Code::Cancelled);
-        }
-    }
+/// The bytes without the prefixes of the messages that begin in them, as etcd counts them.
+fn payload_bytes(data: &Bytes, messages: u64) -> u64 {
+    (data.len() as u64).saturating_sub(messages * PREFIX_BYTES as u64)
 }
 
 fn code(headers: &HeaderMap) -> Option<Code> {

@@ -9,7 +9,9 @@ use http::HeaderMap;
 use http_body::Body;
 use http_body_util::BodyExt as _;
 use kvd_core::outcome::Rejection;
+use kvd_member::Caller;
 use kvd_member::budget::{Budgets, Share};
+use kvd_member::fair::{Flow, Kind};
 use kvd_net::Client;
 use kvd_net::listen::limits::STREAM_WINDOW_BYTES;
 use tonic::Status;
@@ -47,6 +49,7 @@ fn cost(bytes: usize, txn_parts: usize) -> u64 {
 pub struct Incoming<B> {
     intake: Intake,
     client: Option<Arc<Client>>,
+    flow: Flow,
     may_be_gzip: bool,
     body: B,
     /// The rest of the last piece.
@@ -57,11 +60,13 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
     /// Refuses a compression that is not supported.
     pub fn new(
         intake: Intake,
-        client: Option<Arc<Client>>,
+        caller: &Caller,
         headers: &HeaderMap,
         body: B,
     ) -> Result<Self, Status> {
-        Ok(Self { intake, client, may_be_gzip: names_gzip(headers)?, body, unread: Bytes::new() })
+        let may_be_gzip = names_gzip(headers)?;
+        let client = caller.client.clone();
+        Ok(Self { intake, client, flow: caller.flow(), may_be_gzip, body, unread: Bytes::new() })
     }
 
     /// The message of a call that has only one, once the client has ended its request.
@@ -99,7 +104,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         if length > SMALL_MESSAGE_BYTES.max(self.unread.len()) {
             // Flow control holds the rest of the message back while it waits.
             let (budgets, bytes) = (&self.intake.budgets, length as u64);
-            let admitted = budgets.receive(bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
+            let admitted = budgets.receive(self.flow, bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
             share = admitted.await.map_err(status::unavailable)?;
             share.wait_for(self.client.as_deref());
         }
@@ -110,10 +115,9 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
     /// Takes the memory for decoding a message, and returns it uncompressed.
     async fn admit(&mut self, is_packed: bool, message: Bytes) -> Result<(Bytes, Share), Status> {
         let Intake { budgets, bytes_max, txn_parts_max } = &self.intake;
-        let client = self.client.as_deref();
         let buffered = message.len().min(SMALL_MESSAGE_BYTES) as u64;
-        let take = async |bytes| {
-            budgets.decode(client, bytes, buffered).await.map_err(status::unavailable)
+        let take = async |flow, bytes| {
+            budgets.decode(flow, bytes, buffered).await.map_err(status::unavailable)
         };
         let small = match is_packed {
             false => Some(message.clone()),
@@ -121,11 +125,12 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
             true => decompress(&message, SMALL_MESSAGE_BYTES.min(*bytes_max))?,
         };
         if let Some(message) = small {
-            let share = take(self.intake.cost(&message)?).await?;
+            let flow = self.flow.of_kind(kind(&message, txn_parts_max.is_some()));
+            let share = take(flow, self.intake.cost(&message)?).await?;
             return Ok((message, share));
         }
         // Nothing tells how large it will be.
-        let mut share = take(cost(*bytes_max, txn_parts_max.unwrap_or(0))).await?;
+        let mut share = take(self.flow, cost(*bytes_max, txn_parts_max.unwrap_or(0))).await?;
         let message =
             Box::pin(budgets.long_step(async { decompress(&message, *bytes_max) })).await?;
         let message = message.ok_or_else(|| messages::too_large_uncompressed(bytes_max))?;
@@ -163,6 +168,11 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         let frame = frame.map_err(|error| Status::from_error(error.into_inner()))?;
         Ok(frame.and_then(|frame| frame.into_data().ok()))
     }
+}
+
+/// The kind of key that a message of the KV service is about.
+pub(crate) fn kind(message: &[u8], is_txn: bool) -> Kind {
+    Kind::of(txn_parts::first_key(message, is_txn).unwrap_or_default())
 }
 
 fn cut_short() -> Status {
@@ -238,7 +248,7 @@ mod tests {
             headers.insert("grpc-encoding", encoding.parse().unwrap());
         }
         let pieces = stream::iter(pieces.into_iter().map(Ok::<_, axum::Error>));
-        Incoming::new(intake, None, &headers, axum::body::Body::from_stream(pieces))
+        Incoming::new(intake, &Caller::OWN, &headers, axum::body::Body::from_stream(pieces))
     }
 
     async fn read(encoding: Option<&str>, pieces: Vec<Bytes>) -> Result<Bytes, Status> {
@@ -285,7 +295,7 @@ mod tests {
         let (_message, share) = packed().only().await.unwrap();
         assert_eq!(share.bytes(), MESSAGE_COPIES * BYTES_MAX as u64);
         drop(share);
-        let _all = intake.budgets.decoded.take(u64::MAX).await.unwrap();
+        let _all = intake.budgets.decoded.take(Flow::default(), u64::MAX).await.unwrap();
         assert_eq!(packed().only().await.unwrap_err().message(), "etcdserver: too many requests");
         let small = incoming(intake.clone(), Some("gzip"), vec![gzip(&[&[7; 5000]])]).unwrap();
         assert!(small.only().await.is_ok(), "small messages do not wait for large ones");

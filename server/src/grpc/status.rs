@@ -6,10 +6,15 @@
 use std::borrow::Cow;
 
 use kvd_core::auth::AuthError;
+use kvd_core::limits::QUOTAS_MAX;
 use kvd_core::outcome::Rejection;
+use kvd_proto::proxy::NOT_SENT;
+use kvd_proto::unready;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use kvd_member::error::{RequestError, Unavailable};
+use kvd_member::health::Sickness;
 
 use crate::credentials::Unidentified;
 
@@ -22,6 +27,12 @@ pub(crate) fn status(error: RequestError) -> Status {
     }
 }
 
+/// Whether a request was refused because of the load or a rate limit.
+pub(crate) fn is_too_many_requests(status: &Status) -> bool {
+    let (code, text) = unavailability(Unavailable::TooManyRequests);
+    status.code() == code && status.message() == text
+}
+
 /// A rejection as gRPC status.
 pub(crate) fn rejected(rejection: Rejection) -> Status {
     let (code, text) = self::rejection(&rejection);
@@ -32,6 +43,32 @@ pub(crate) fn rejected(rejection: Rejection) -> Status {
 pub(crate) fn unavailable(reason: Unavailable) -> Status {
     let (code, text) = unavailability(reason);
     Status::new(code, text)
+}
+
+/// The error of a call that did not pass the door. If another member can serve it, it has the text after which etcd's
+/// client for Go, and ours, send even a write again.
+pub(super) fn not_admitted(error: RequestError) -> Status {
+    match error {
+        RequestError::Unavailable(cause @ (Unavailable::Sick(_) | Unavailable::NoStateYet)) => {
+            Status::with_metadata(Code::Unavailable, NOT_SENT, with_cause(cause))
+        }
+        other => status(other),
+    }
+}
+
+/// The error of a call that a sick member has given up. It has etcd's text for an unknown outcome.
+pub(super) fn given_up(cause: Sickness) -> Status {
+    let (code, text) = unavailability(Unavailable::Timeout);
+    Status::with_metadata(code, text, with_cause(Unavailable::Sick(cause)))
+}
+
+/// Metadata that says why this member does not serve.
+pub(crate) fn with_cause(cause: Unavailable) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    if let Ok(cause) = cause.to_string().parse() {
+        metadata.insert(unready::CAUSE, cause);
+    }
+    metadata
 }
 
 /// The answer to a client whose user is not known.
@@ -105,7 +142,13 @@ fn rejection(rejection: &Rejection) -> (Code, Cow<'static, str>) {
         Rejection::LeaseNotFound => (NotFound, "etcdserver: requested lease not found"),
         Rejection::LeaseExists => (FailedPrecondition, "etcdserver: lease already exists"),
         Rejection::LeaseTtlTooLarge => (OutOfRange, "etcdserver: too large lease TTL"),
-        Rejection::NoSpace => NO_SPACE,
+        Rejection::NoSpace | Rejection::QuotaFull(_) => NO_SPACE,
+        Rejection::QuotaNotFound => (NotFound, "kvd: there is no such quota"),
+        Rejection::TooManyQuotas => {
+            let text = format!("kvd: a cluster can have {QUOTAS_MAX} quotas");
+            return (FailedPrecondition, Cow::Owned(text));
+        }
+        Rejection::NotDecompressed => (Code::Unavailable, "kvd: a value cannot be decompressed"),
         Rejection::Corrupt => (DataLoss, "etcdserver: corrupt cluster"),
         Rejection::RequestTooLarge => (InvalidArgument, "etcdserver: request is too large"),
         Rejection::MemberNotFound => (NotFound, "etcdserver: member not found"),
@@ -179,15 +222,19 @@ fn auth(error: AuthError) -> (Code, &'static str) {
     }
 }
 
-/// For the alarm, the quota and a full device.
+/// For the alarm, all quotas and a full device.
 const NO_SPACE: (Code, &str) =
     (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
 
 /// Our own text: etcd has none for a single member that knows that its state is wrong.
 const DIVERGED: &str = "kvd: the state of this member differs from the majority's and is being replaced; ask another member";
 
-fn unavailability(unavailable: Unavailable) -> (Code, &'static str) {
-    match unavailable {
+fn unavailability(unavailable: Unavailable) -> (Code, Cow<'static, str>) {
+    let (code, text) = match unavailable {
+        Unavailable::Sick(_) | Unavailable::NoStateYet => {
+            let text = format!("{}{unavailable}; ask another member", unready::PREFIX);
+            return (Code::Unavailable, Cow::Owned(text));
+        }
         Unavailable::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
         Unavailable::LeaderChanged => (Code::Unavailable, "etcdserver: leader changed"),
         Unavailable::Timeout => (Code::Unavailable, "etcdserver: request timed out"),
@@ -212,9 +259,13 @@ fn unavailability(unavailable: Unavailable) -> (Code, &'static str) {
         }
         Unavailable::NoSpace => NO_SPACE,
         Unavailable::NotCapable => (Code::FailedPrecondition, "etcdserver: not capable"),
+        Unavailable::QuotasUnknown => (
+            Code::FailedPrecondition,
+            "kvd: a member runs a release without quotas: upgrade all members first; the log of this member names it",
+        ),
         Unavailable::MemberSilent => (
             Code::FailedPrecondition,
-            "kvd: the first user can be added once all members answer: start those that are down, or remove them",
+            "kvd: the first user or quota can be added once all members answer: start those that are down, or remove them",
         ),
         Unavailable::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
         Unavailable::Diverged => (Code::Unavailable, DIVERGED),
@@ -223,23 +274,28 @@ fn unavailability(unavailable: Unavailable) -> (Code, &'static str) {
             Code::FailedPrecondition,
             "kvd: another cluster has taken over by `kvctl migrate switch`; use its addresses",
         ),
-        // The next two errors are ours: in etcd, a snapshot can keep old data in the database without limit.
+        // The next three errors are ours: in etcd, a snapshot can keep old data in the database without limit.
         Unavailable::TooManyBackups => (
             Code::ResourceExhausted,
-            "kvd: two snapshots are being taken from this member; try again later, or ask another member",
+            "kvd: too many clients wait for a snapshot of this member; try again later, or ask another member",
         ),
         Unavailable::BackupTooSlow => (
             Code::Aborted,
-            "kvd: the snapshot was taken slower than 4 MiB a second, which keeps compaction waiting",
+            "kvd: the snapshot was read slower than 4 MiB a second, and compaction must free space on this member",
         ),
-    }
+        Unavailable::BackupStalled => (
+            Code::Aborted,
+            "kvd: the snapshot was not read for a minute, and other clients wait for theirs",
+        ),
+    };
+    (code, Cow::Borrowed(text))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use kvd_core::ids::Revision;
+    use kvd_core::ids::{QuotaId, Revision};
 
     use super::*;
 
@@ -257,7 +313,8 @@ mod tests {
             Compacted, FutureRevision, LeaseNotFound, LeaseExists, LeaseTtlTooLarge, NoSpace, Corrupt, RequestTooLarge,
             MemberNotFound, MemberExists, PeerUrlsExist, BadMemberUrls, TooManyLearners, NotLearner, LearnerNotReady,
             NotEnoughStarted, RequestOutsideWindow, SessionUnknown, AnswerNotKept { revision: Revision(7) },
-            AnswerTooLarge, TooMuchWork, Auth(AuthError::UserEmpty),
+            AnswerTooLarge, TooMuchWork, QuotaFull(QuotaId(0)), QuotaNotFound, TooManyQuotas,
+            NotDecompressed, Auth(AuthError::UserEmpty),
         );
         let auth = every!(AuthError:
             UserExists, UserNotFound, RoleEmpty, RoleExists, RoleNotFound, RoleNotGranted, PermissionNotGranted,
@@ -271,8 +328,8 @@ mod tests {
     fn unavailables() -> impl Iterator<Item = Unavailable> {
         let every = every!(Unavailable:
             NoLeader, LeaderChanged, Timeout, TimeoutLeaderFail, TimeoutConnectionLost, TimeoutApplied,
-            DeadlineExceeded, TooManyRequests, Stopped, Diverged, Unhealthy, TooManyBackups, BackupTooSlow, NoSpace, Learner, NotCapable,
-            MemberSilent, Moved,
+            DeadlineExceeded, TooManyRequests, Stopped, Diverged, Unhealthy, TooManyBackups, BackupTooSlow, BackupStalled, NoSpace, Learner, NotCapable,
+            QuotasUnknown, MemberSilent, Moved, Sick(Sickness::DiskStalled), NoStateYet,
         );
         every.into_iter()
     }
@@ -295,6 +352,10 @@ mod tests {
             assert!(table.contains(row) || row.1.starts_with("kvd: "), "{row:?}");
         }
         let texts: BTreeSet<_> = raised.iter().collect();
-        assert_eq!(texts.len(), raised.len() - 1, "the alarm and a full device share a text");
+        assert_eq!(
+            texts.len(),
+            raised.len() - 2,
+            "the alarm, a quota and a full device share a text"
+        );
     }
 }

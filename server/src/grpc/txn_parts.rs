@@ -1,5 +1,5 @@
-//! Counts the comparisons and operations of a transaction before it is decoded. Each can have two bytes in the message,
-//! and takes hundreds in memory.
+//! Looks into a transaction before it is decoded: for its first key, and to count its comparisons and operations. Each of
+//! these can have two bytes in the message, and takes hundreds in memory.
 
 use kvd_core::limits::TXN_DEPTH_MAX;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -9,6 +9,19 @@ const COMPARE: u32 = 1;
 
 /// The field of a `RequestOp` with a nested transaction.
 const NESTED: u32 = 4;
+
+/// The field with the key, in the requests of all other operations.
+const KEY: u32 = 1;
+
+/// The key of an encoded request, or of the first operation of a `TxnRequest`.
+pub(super) fn first_key(message: &[u8], is_txn: bool) -> Option<&[u8]> {
+    let mut request = message;
+    if is_txn {
+        let (_, operation) = messages(message).find(|(number, _)| *number != COMPARE)?;
+        (_, request) = messages(operation).find(|(number, _)| *number != NESTED)?;
+    }
+    messages(request).find_map(|(number, key)| (number == KEY).then_some(key))
+}
 
 /// The parts of an encoded `TxnRequest`, at any depth; `None` if there are more than `max`. Counting ends at malformed
 /// bytes, where the decoder ends too.
@@ -67,6 +80,7 @@ mod tests {
         let padded = [&[9 << 3, 1, 9 << 3 | 3, 9 << 3 | 4][..], &txn].concat();
         assert!(TxnRequest::decode(&padded[..]).is_ok());
         assert_eq!(count(&padded, 100), Some(6));
+        assert_eq!(first_key(&padded, true), Some(&b"k"[..]));
         assert_eq!(count(&txn[..txn.len() - 1], 100), Some(5));
     }
 }

@@ -1,5 +1,7 @@
 //! `/health`, `/livez` and `/readyz`, with etcd's status codes and bodies, because probes compare them.
 
+use std::time::Duration;
+
 use axum::extract::{Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -8,18 +10,26 @@ use kvd_core::command::{AlarmKind, RangeQuery};
 use kvd_core::query::Keys;
 use kvd_core::range::KeyRange;
 use kvd_member::Caller;
+use kvd_member::error::Unavailable;
 use kvd_member::node::Node;
 use kvd_member::request::Consistency;
+use tokio::time::{Instant, sleep};
 
 use super::{Member, PLAIN};
 use crate::grpc::limits::HEALTH_READ_DEADLINE;
 use crate::grpc::status;
 use crate::http::not_found;
 
+/// How often a check that waits for its read looks for a reason to fail at once.
+const POLL: Duration = Duration::from_millis(50);
+
+/// How long such a check waits for a leader. An election after a leader's death takes much less.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
+
 /// A single check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
-    /// A serializable read. Passes without one if the member refuses reads on purpose.
+    /// A serializable read. Passes without one if a restart would not help.
     Alive,
     DataCorruption,
     SerializableRead,
@@ -65,10 +75,14 @@ impl Check {
                 let corrupt = node.alarms().iter().any(|(_, kind)| *kind == AlarmKind::Corrupt);
                 if corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
             }
-            // The member refuses reads on purpose, so a restart would not help. `/readyz` reports the problem.
-            Self::Alive if node.fence().is_raised() => Ok(()),
-            Self::Alive | Self::SerializableRead => read_one(node, Consistency::Serializable).await,
-            Self::LinearizableRead => read_one(node, Consistency::Linearizable).await,
+            Self::Alive => tokio::select! {
+                biased;
+                // A restart would help with none of these. `/readyz` reports them.
+                () = until(|| (node.fence().is_raised() || node.hindrance().is_some()).then_some(())) => Ok(()),
+                read = read_one(node, Consistency::Serializable) => read,
+            },
+            Self::SerializableRead => probe(node, Consistency::Serializable).await,
+            Self::LinearizableRead => probe(node, Consistency::Linearizable).await,
             Self::NonLearner if node.status().is_learner => {
                 Err("not supported for learner".to_owned())
             }
@@ -82,7 +96,7 @@ pub(super) async fn is_alive(node: &Node) -> bool {
     Check::Alive.run(node).await.is_ok()
 }
 
-/// `/health`: checks alarms, then the leader, then a read.
+/// `/health`: checks alarms, the member, the leader, then a read. Old liveness probes use it with `serializable=true`.
 pub(super) async fn health(State(member): State<Member>, RawQuery(query): RawQuery) -> Response {
     let query = Query(query.unwrap_or_default());
     let found = health_reason(&member.node, &query).await;
@@ -111,12 +125,15 @@ async fn health_reason(node: &Node, query: &Query) -> Result<(), String> {
         return Err("DISK NEARLY FULL".to_owned());
     }
     let serializable = query.all("serializable").next() == Some("true");
+    if !serializable && let Some(Unavailable::Sick(cause)) = node.hindrance() {
+        return Err(format!("NOT READY: {cause}"));
+    }
     if !serializable && node.leader().is_none() {
         return Err("RAFT NO LEADER".to_owned());
     }
     let consistency =
         if serializable { Consistency::Serializable } else { Consistency::Linearizable };
-    match tokio::time::timeout(HEALTH_READ_DEADLINE, read_one(node, consistency)).await {
+    match tokio::time::timeout(HEALTH_READ_DEADLINE, probe(node, consistency)).await {
         Ok(read) => read.map_err(|error| format!("RANGE ERROR:{error}")),
         Err(_elapsed) => Err("RANGE ERROR:context deadline exceeded".to_owned()),
     }
@@ -193,6 +210,32 @@ fn report(results: &[(&str, Result<(), String>)], verbose: bool) -> (StatusCode,
         (true, _) => (StatusCode::SERVICE_UNAVAILABLE, lines),
         (false, true) => (StatusCode::OK, format!("{lines}ok\n")),
         (false, false) => (StatusCode::OK, "ok\n".to_owned()),
+    }
+}
+
+/// Reads one key, but fails as soon as the member knows that it cannot serve such reads.
+async fn probe(node: &Node, consistency: Consistency) -> Result<(), String> {
+    let (begun, asks_leader) = (Instant::now(), consistency == Consistency::Linearizable);
+    let obstacle = || match node.hindrance() {
+        Some(Unavailable::Sick(_)) if !asks_leader => None,
+        None if asks_leader && begun.elapsed() >= LEADER_WAIT && node.leader().is_none() => {
+            Some(status::unavailable(Unavailable::NoLeader).message().to_owned())
+        }
+        cause => cause.map(|cause| cause.to_string()),
+    };
+    tokio::select! {
+        biased;
+        reason = until(obstacle) => Err(reason),
+        read = read_one(node, consistency) => read,
+    }
+}
+
+async fn until<T>(found: impl Fn() -> Option<T>) -> T {
+    loop {
+        if let Some(found) = found() {
+            return found;
+        }
+        sleep(POLL).await;
     }
 }
 

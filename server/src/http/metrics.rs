@@ -11,10 +11,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, StatusCode};
+use kvd_core::command::{Limits, UNLIMITED};
 use kvd_core::ids::MemberId;
+use kvd_core::quota::Quota;
+use kvd_member::error::Unavailable;
+use kvd_member::handover::{Reason, Record};
 use kvd_member::node::Status;
+use kvd_member::refusals::Refused;
 use kvd_proto::members::ProgressReply;
-use kvd_telemetry::metrics::{Figures, Follower};
+use kvd_telemetry::metrics::{Figures, Follower, MemberFigures, QuotaRow};
 
 use super::Member;
 use crate::service::convert::maintenance::quota_bytes;
@@ -25,14 +30,16 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 /// The metrics in Prometheus' text format. As in etcd, this does not depend on the `Accept` header: in OpenMetrics,
 /// counters would have other names.
 pub(super) async fn answer(State(member): State<Member>, headers: HeaderMap) -> Response {
+    let status = member.node.measured_status().await;
     let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let metrics = &member.metrics;
-    let status = member.node.status();
     set_node(metrics.figures(), &status);
     let differ = status.state_differs.iter().map(|(id, odd)| (id.to_string(), *odd));
     metrics.members().set_state_differs(differ);
     let seen = member.node.members().progress_seen_here().unwrap_or_default();
     metrics.members().set_followers(followers(&seen));
+    metrics.quotas().set(member.node.writer().quotas().into_iter().map(quota_row));
+    set_handovers(metrics.members(), &member.node.handovers());
     set_process(metrics.figures());
     let alarms = status.alarms.iter().map(|(member, kind)| (member.to_string(), kind.name()));
     metrics.members().set_alarms(alarms);
@@ -78,6 +85,27 @@ fn followers(seen: &ProgressReply) -> impl Iterator<Item = Follower> {
     })
 }
 
+fn quota_row((quota, refused): (Quota, Refused)) -> QuotaRow {
+    let Limits { bytes, keys, rate } = quota.limits;
+    let limits = [("bytes", bytes), ("keys", keys), ("rate", rate)];
+    QuotaRow {
+        scope: quota.scope.kind(),
+        // A prefix need not be text, and two prefixes must not get the same label.
+        name: quota.scope.name().escape_ascii().to_string(),
+        used: [("bytes", quota.usage.bytes), ("keys", quota.usage.keys)],
+        limits: limits.map(|(resource, limit)| (resource, (limit != UNLIMITED).then_some(limit))),
+        refused: [("full", refused.full), ("rate", refused.rate)],
+    }
+}
+
+fn set_handovers(figures: &MemberFigures, record: &Record) {
+    figures.set_sick(record.sick.iter().map(|(member, cause)| (member.to_string(), cause.name())));
+    // Counters begin at zero, or a rate would miss the first handover.
+    let count = |reason: Reason| (reason.name(), record.counts.get(&reason).copied().unwrap_or(0));
+    let last = record.last.map(|it| (it.from.to_string(), it.reason.name(), it.at.elapsed()));
+    figures.set_handovers(Reason::ALL.into_iter().map(count), last);
+}
+
 fn set_node(figures: &Figures, status: &Status) {
     let leads = status.leader == Some(status.header.member_id);
     figures.has_leader.set(i64::from(status.leader.is_some()));
@@ -92,10 +120,13 @@ fn set_node(figures: &Figures, status: &Status) {
     figures.quota_bytes.set(quota_bytes(status.quota_bytes));
     figures.quota_nearly_used.set(i64::from(status.is_quota_nearly_used));
     figures.disk_nearly_full.set(i64::from(status.is_disk_nearly_full));
+    figures.sick.set(i64::from(matches!(status.hindrance, Some(Unavailable::Sick(_)))));
+    figures.disk_stalled_seconds.set(status.disk_stalled.as_secs_f64());
     figures.db_bytes.set(signed(status.db_size));
     figures.watch_streams.set(signed(status.watches.streams as u64));
     figures.watchers.set(signed(status.watches.watchers as u64));
     figures.slow_watchers.set(signed(status.watches.lagging as u64));
+    figures.pending_events.set(signed(status.pending_events as u64));
     figures.watch_lag_revisions.set(status.watches.lag_revisions);
     figures.revision.set(status.revision.0);
     figures.purged.set(signed(status.purged.0));

@@ -15,5 +15,9 @@ pub(crate) fn router(status: watch::Receiver<String>) -> Router {
         let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
         std::future::ready((StatusCode::SERVICE_UNAVAILABLE, PLAIN, body))
     };
-    Router::new().route("/livez", get(async || (PLAIN, "ok\n"))).fallback(unavailable)
+    let alive = get(async || (PLAIN, "ok\n"));
+    Router::new()
+        .route("/livez", alive.clone())
+        .route("/livez/serializable_read", alive)
+        .fallback(unavailable)
 }

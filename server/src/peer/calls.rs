@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::stream::{FuturesOrdered, Stream, StreamExt as _};
+use futures_util::stream::{FuturesOrdered, Stream, StreamExt as _, TryStreamExt as _};
 use kvd_proto::members::{ProgressReply, ProgressRequest};
 use kvd_proto::peer;
 use kvd_proto::peer::peer_server::Peer;
@@ -47,7 +47,7 @@ impl Peer for PeerService {
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let caller = self.node.check(request.metadata())?;
-        let received = self.node.received_from(caller.member_id);
+        let traffic = self.node.traffic(caller.member_id);
         let (replies, stream) = mpsc::channel(APPENDS_UNDER_WAY_MAX);
         let node = Arc::clone(&self.node);
         let mut requests = request.into_inner();
@@ -58,13 +58,14 @@ impl Peer for PeerService {
                     biased;
                     Some(reply) = under_way.next() => {
                         let failed = Result::is_err(&reply);
+                        traffic.sent.inc_by(Result::as_ref(&reply).map_or(0, peer::AppendReply::encoded_len) as u64);
                         if replies.send(reply).await.is_err() || failed {
                             break;
                         }
                     }
                     request = requests.message(), if under_way.len() < APPENDS_UNDER_WAY_MAX => {
                         let Ok(Some(request)) = request else { break };
-                        received.inc_by(request.encoded_len() as u64);
+                        traffic.received.inc_by(request.encoded_len() as u64);
                         under_way.push_back(node.append(request));
                     }
                 }
@@ -88,6 +89,14 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::TransferLeaderReply>, Status> {
         self.node.check(request.metadata())?;
         self.node.transfer_leader(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn end_term(
+        &self,
+        request: Request<peer::EndTermRequest>,
+    ) -> Result<Response<peer::EndTermReply>, Status> {
+        let caller = self.node.check(request.metadata())?.member_id;
+        self.node.end_term(caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn propose(
@@ -153,6 +162,14 @@ impl Peer for PeerService {
         self.node.state_hashes().map(Response::new)
     }
 
+    async fn exchange(
+        &self,
+        request: Request<peer::Report>,
+    ) -> Result<Response<peer::Report>, Status> {
+        let caller = self.node.check(request.metadata())?.member_id;
+        self.node.exchange(caller, request.get_ref()).map(Response::new)
+    }
+
     async fn snapshot_base(
         &self,
         request: Request<peer::SnapshotBaseRequest>,
@@ -173,8 +190,10 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::FetchStateRequest>,
     ) -> Result<Response<Self::FetchStateStream>, Status> {
-        self.node.check(request.metadata())?;
-        let stream = self.node.fetch_state(request.into_inner()).await?;
-        Ok(Response::new(stream))
+        let sent = self.node.traffic(self.node.check(request.metadata())?.member_id).sent;
+        let chunks = self.node.fetch_state(request.into_inner()).await?.inspect_ok(move |chunk| {
+            sent.inc_by(chunk.data.len() as u64);
+        });
+        Ok(Response::new(Box::pin(chunks)))
     }
 }

@@ -12,7 +12,7 @@ use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
 use kvd_member::limits::{APPENDS_UNDER_WAY_MAX, PROPOSALS_UNDER_WAY_MAX};
 use kvd_member::peer::frames::Frames;
-use kvd_member::peer::upgrade::{APPENDS, PROPOSALS, PROTOCOL, READS, RENEWALS};
+use kvd_member::peer::upgrade::{APPENDS, CLAIMS, PROPOSALS, PROTOCOL, READS, RENEWALS, REPORTS};
 use kvd_member::peer_side::PeerSide;
 use kvd_proto::peer::AppendRequest;
 use prost::Message;
@@ -26,6 +26,7 @@ pub(super) fn router(node: Arc<PeerSide>) -> Router {
         .route(PROPOSALS, get(proposals))
         .route(READS, get(reads))
         .route(RENEWALS, get(renewals))
+        .route(REPORTS, get(reports))
         .with_state(node)
 }
 
@@ -33,11 +34,7 @@ pub(super) fn router(node: Arc<PeerSide>) -> Router {
 async fn appends(State(node): State<Arc<PeerSide>>, request: Request) -> Response {
     accept(&Arc::clone(&node), request, |metadata, frames| async move {
         let caller = node.check(&metadata)?.member_id;
-        let received = node.received_from(caller);
-        let append = |request: AppendRequest| {
-            received.inc_by(request.encoded_len() as u64);
-            node.append(request)
-        };
+        let append = |request: AppendRequest| node.append(request);
         let ended = serve(frames, APPENDS_UNDER_WAY_MAX, append).await;
         node.hang_up(caller);
         ended
@@ -77,6 +74,14 @@ async fn renewals(State(node): State<Arc<PeerSide>>, request: Request) -> Respon
     })
 }
 
+/// Exchanges reports with another member.
+async fn reports(State(node): State<Arc<PeerSide>>, request: Request) -> Response {
+    accept(&Arc::clone(&node), request, |metadata, frames| async move {
+        let exchange = async |report| node.exchange(node.check(&metadata)?.member_id, &report);
+        serve(frames, 1, exchange).await
+    })
+}
+
 /// Turns the connection of a request into one for frames, which `serve` then serves to its end.
 fn accept<F>(
     node: &PeerSide,
@@ -87,18 +92,26 @@ where
     F: Future<Output = Result<(), Status>> + Send,
 {
     let metadata = MetadataMap::from_headers(request.headers().clone());
-    if let Err(refused) = node.check(&metadata) {
-        return refused.into_http::<axum::body::Body>().into_response();
-    }
+    let traffic = match node.check(&metadata) {
+        Ok(caller) => node.traffic(caller.member_id),
+        Err(refused) => {
+            node.log_other_receiver(&metadata);
+            return refused.into_http::<axum::body::Body>().into_response();
+        }
+    };
     let upgraded = hyper::upgrade::on(request);
     tokio::spawn(async move {
         let Ok(upgraded) = upgraded.await else { return };
         let frames = Frames::new(Box::new(TokioIo::new(upgraded)), bytes::Bytes::new());
-        if let Err(error) = serve(metadata, frames).await {
+        if let Err(error) = serve(metadata, frames.counted(traffic)).await {
             tracing::debug!(%error, "a connection for frames ended");
         }
     });
-    let headers = [(CONNECTION, HeaderValue::from_static("upgrade")), (UPGRADE, PROTOCOL)];
+    let headers = [
+        (CONNECTION, HeaderValue::from_static("upgrade")),
+        (UPGRADE, PROTOCOL),
+        (CLAIMS, HeaderValue::from_static("1")),
+    ];
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 

@@ -19,12 +19,10 @@ use axum::Router;
 use kvd_config::Config;
 use kvd_core::ids::MemberId;
 use kvd_etcd_files::{EtcdMember, Seat, SnapshotFile};
-use kvd_member::Dialer;
 use kvd_member::lifecycle::{self, Flags, Takeover};
 use kvd_member::peer_side::PeerSide;
 use kvd_net::encryption::Encryption;
 use kvd_net::listen;
-use kvd_net::transport::Tcp;
 use kvd_storage::datadir::{Adoption, DataDirError, ETCD_BACKUP, MarkerFiles};
 use kvd_telemetry::metrics::TlsMeters;
 use tokio::sync::watch;
@@ -56,7 +54,7 @@ pub(super) async fn adopt(
     status: watch::Sender<String>,
 ) -> anyhow::Result<()> {
     let directory = Directory::of(config);
-    let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
+    let dialer = super::ports::dialer(config, encryption);
     let mut progress = Progress { status, since: Instant::now() };
     let mut ports = bind_peers(config, encryption, meters).await?;
     if let Takeover::AwaitOthers = first {
@@ -148,12 +146,15 @@ async fn read_etcd(
     .await
 }
 
-/// A member that goes on alone, or was alone before, is reached at the URLs in its flags: it may have moved.
+/// A member that goes on alone, or was alone before, is reached at the URLs in its flags: it may have moved. Talos
+/// names none after a restore, and the default would cut the member off from those that join.
 fn alone_if_meant(config: &Config, mut report: Report) -> Report {
     let etcd = &mut report.etcd;
     let was_alone = etcd.members.keys().eq([&etcd.id]) && etcd.voters.len() == 1;
     if was_alone || config.force_new_cluster {
-        let peer_urls = config.initial_advertise_peer_urls.clone();
+        let kept = etcd.members.get(&etcd.id).filter(|_| !config.names_peer_urls);
+        let peer_urls =
+            kept.map_or(&config.initial_advertise_peer_urls, |it| &it.peer_urls).clone();
         let seat = Seat { id: etcd.id, peer_urls, ..Seat::default() };
         etcd.members = BTreeMap::from([(etcd.id, seat)]);
     }

@@ -9,21 +9,21 @@ pub mod process;
 mod systemd;
 mod world;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use kvd_config::{Config, ETCD_VERSION, Topology};
-use kvd_member::Dialer;
-use kvd_member::fatal::FatalSignal;
+use kvd_member::fatal::{FatalError, FatalSignal, Restart};
 use kvd_member::lifecycle::{self, Ids};
 use kvd_member::node::Node;
 use kvd_member::threads::give_way;
 use kvd_net::encryption::Encryption;
 use kvd_net::listen::{self, ConnectionLimits, Endpoint, Guard};
 use kvd_net::shutdown::Shutdown;
-use kvd_net::transport::Tcp;
 use kvd_storage::datadir::call_off_start;
+use kvd_telemetry::logs::mute_consensus;
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
 use rand::TryRng;
@@ -39,6 +39,10 @@ use crate::service::convert::maintenance::quota_bytes;
 /// Maximum time for a stop. Beyond it the process ends anyway, because a device may hang.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
+/// The longest start during which connections wait for the member. Beyond it, probes are answered, and clients are turned
+/// away to the other members.
+const QUICK_START: Duration = Duration::from_secs(2);
+
 /// The nice value of the threads that serve clients on a stacked member.
 const NEIGHBOUR: i32 = 5;
 
@@ -49,7 +53,7 @@ pub enum Ending {
     Stopped,
     /// The member was removed from the cluster.
     Removed,
-    /// The member's state differs from the majority's. After a restart it fetches the majority's state.
+    /// The member's state differs from the majority's, or its log is damaged. After a restart it fetches another state.
     Rebuild,
 }
 
@@ -76,9 +80,11 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             shutdown: shutdown.clone(),
         };
         let node = tokio::select! {
+            // The start fails too if consensus reads a damaged entry, but only this reason asks for a restart.
+            biased;
+            reason = fatal.raised() => return ending_for(&reason, &told_to_stop),
             node = start(&config, &mut ports, encryption, shared) => node?,
             never = systemd::keep_alive() => match never {},
-            reason = fatal.raised() => bail!("{reason}"),
             // No client was served yet, and the durable state is unchanged.
             () = told_to_stop.begun() => {
                 call_off(&config, &shutdown);
@@ -97,7 +103,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             () = told_to_stop.begun() => {}
             () = node.fence().rebuild_asked() => {}
             () = node.removed() => removed = true,
-            reason = fatal.raised() => bail!("{reason}"),
+            reason = fatal.raised() => return ending_for(&reason, &told_to_stop),
         }
         if removed || told_to_stop.is_begun() {
             systemd::stopping();
@@ -110,6 +116,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             stop_listening.begin();
             while serving.join_next().await.is_some() {}
             backups.stop().await;
+            mute_consensus();
             node.stop().await;
             traces.stop().await;
         };
@@ -123,6 +130,15 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     // Other threads serve clients until the process ends, so it must not wait for work on a device that hangs.
     services.shutdown_background();
     ending
+}
+
+/// How the process ends after a fatal error.
+fn ending_for(reason: &FatalError, told_to_stop: &Shutdown) -> anyhow::Result<Ending> {
+    if !reason.is::<Restart>() || told_to_stop.is_begun() {
+        bail!("{reason}");
+    }
+    tracing::warn!(%reason, "restarting to repair the log");
+    Ok(Ending::Rebuild)
 }
 
 /// Waits until the member has stopped, but not for ever.
@@ -180,6 +196,7 @@ fn nice_of_clients(config: &Config) -> i32 {
 
 /// Records that this start was stopped on purpose, so that it does not count as a failure to open the state.
 fn call_off(config: &Config, shutdown: &Shutdown) {
+    mute_consensus();
     shutdown.begin();
     if let Err(error) = call_off_start(&config.data_dir) {
         tracing::warn!(%error, "this start counts as one that failed to open the state");
@@ -190,27 +207,46 @@ fn random_number() -> anyhow::Result<u64> {
     rand::rngs::SysRng.try_next_u64().context("the system has no random numbers")
 }
 
-/// Starts the member. If it first takes over etcd's data, which can take any time, probes and systemd learn its status.
+/// Starts the member. Once the start waits for other members, which can take any time, probes and systemd learn why.
+/// Probes are also answered if it is merely slow.
 async fn start(
     config: &Config,
     ports: &mut Ports,
     encryption: Encryption,
     shared: Shared,
 ) -> anyhow::Result<Arc<Node>> {
-    let Some(first) = adopt::next_step(config)? else {
-        return start_member(config, encryption, shared)?.await;
-    };
-    let (status, shown) = watch::channel("starting".to_owned());
+    let (status, mut shown) = watch::channel("opening the data directory".to_owned());
     let started = async {
-        adopt::adopt(first, config, &encryption, &shared.meters.tls, status).await?;
-        start_member(config, encryption, shared)?.await
+        if let Some(first) = adopt::next_step(config)? {
+            status.send_replace("starting".to_owned());
+            adopt::adopt(first, config, &encryption, &shared.meters.tls, status.clone()).await?;
+        }
+        start_member(config, encryption, shared, status.clone())?.await
+    };
+    let mut waits = shown.clone();
+    let probes = async {
+        // The clients of a quick start stay in the sockets' queues, and are served a moment later.
+        let _or_slow = tokio::time::timeout(QUICK_START, shown.changed()).await;
+        ports.answer_probes(shown).await
+    };
+    let is_extended = Cell::new(false);
+    let extension = async {
+        let _sender_lives = waits.changed().await;
+        is_extended.set(true);
+        systemd::extend_start(waits).await
     };
     tokio::select! {
         // A client that comes after the member has started must not get the answer for probes.
         biased;
-        node = started => node.inspect(|_| systemd::clear_status()),
-        never = ports.answer_probes(shown.clone()) => match never {},
-        never = systemd::extend_start(shown.clone()) => match never {},
+        node = started => {
+            // Otherwise `READY=1` is the first message, as with etcd.
+            if node.is_ok() && is_extended.get() {
+                systemd::clear_status();
+            }
+            node
+        }
+        never = probes => match never {},
+        never = extension => match never {},
     }
 }
 
@@ -220,6 +256,7 @@ fn start_member(
     config: &Config,
     encryption: Encryption,
     shared: Shared,
+    status: watch::Sender<String>,
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<Arc<Node>>> + use<>> {
     let (config, failed) = (config.clone(), shared.fatal.clone());
     let (started, node) = oneshot::channel();
@@ -230,7 +267,9 @@ fn start_member(
             .enable_all()
             .build()
             .map_err(anyhow::Error::from)
-            .and_then(|runtime| runtime.block_on(member(config, encryption, shared, started)));
+            .and_then(|runtime| {
+                runtime.block_on(member(config, encryption, shared, status, started))
+            });
         if let Err(error) = result {
             failed.raise(format!("{error:#}"));
         }
@@ -243,12 +282,13 @@ async fn member(
     config: Config,
     encryption: Encryption,
     shared: Shared,
+    status: watch::Sender<String>,
     started: oneshot::Sender<anyhow::Result<Arc<Node>>>,
 ) -> anyhow::Result<()> {
     let starting = async {
         let meters = shared.meters.tls.clone();
         let peers = ports::bind_peers(&config, &encryption, &meters).await?;
-        let dialer = Dialer::new(Arc::new(Tcp::default()), encryption.connector.clone());
+        let dialer = ports::dialer(&config, &encryption);
         let (identified, world, live) = open_world(&config, dialer.clone(), shared).await?;
         let Ids { cluster_id, member_id, members: mut founders } = identified.ids.clone();
         let adopted = Adopted::read(&world.markers)?;
@@ -280,7 +320,7 @@ async fn member(
     for listener in peers {
         tokio::spawn(listen::serve(listener, router.clone(), stop.clone(), limits.clone()));
     }
-    let node = starting.start().await.map_err(anyhow::Error::from);
+    let node = starting.start(status).await.map_err(anyhow::Error::from);
     let failed = node.is_err();
     let _nobody_waits = started.send(node);
     if !failed {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use kvd_config::{Config, Network, Url};
+use kvd_member::Dialer;
 use kvd_member::node::Node;
 use kvd_member::threads::give_way;
 use kvd_net::encryption::Encryption;
@@ -43,19 +44,15 @@ struct Routers {
     plain: Services,
 }
 
-/// Binds a socket for each URL. If `allowed` is not empty, only clients from these networks can connect.
+/// Binds the sockets of these URLs. If `allowed` is not empty, only clients from these networks can connect.
 async fn bind_all(
     config: &Config,
     urls: &[Url],
     allowed: &[Network],
     guard: &Guard,
 ) -> anyhow::Result<Vec<Port>> {
-    let net = Tcp { reuse_port: config.reuse_port, allowed: allowed.into() };
-    let mut ports = Vec::new();
-    for url in urls {
-        ports.push(Port::bind(&net, url, guard).await?);
-    }
-    Ok(ports)
+    let net = Tcp { reuse_port: config.reuse_port, allowed: allowed.into(), source: None };
+    Ok(Port::bind_all(&net, urls, guard).await?)
 }
 
 /// Binds the sockets for other members.
@@ -67,6 +64,12 @@ pub(super) async fn bind_peers(
     let (tls, checks_origin) = (encryption.peers.clone(), config.peer_tls.checks_origin);
     let guard = Guard::new(Endpoint::Peer, tls, checks_origin, meters.clone());
     bind_all(config, &config.listen_peer_urls, &[], &guard).await
+}
+
+/// Makes the dialer for other members.
+pub(super) fn dialer(config: &Config, encryption: &Encryption) -> Dialer {
+    let net = Tcp { source: config.peer_source, ..Tcp::default() };
+    Dialer::new(Arc::new(net), encryption.connector.clone())
 }
 
 /// The number of threads that only serve connections.

@@ -13,7 +13,9 @@ pub fn abort_on_panic() {
             tracing::warn!(%panic, "the checkpoint store is broken");
             return;
         }
+        kvd_telemetry::logs::flush();
         report(panic);
+        kvd_telemetry::logs::fatal(&panic.to_string());
         std::process::abort();
     }));
 }

@@ -4,15 +4,22 @@
 //! it during the restart.
 
 use std::convert::Infallible;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, io, process};
 
 use kvd_member::node::Node;
 use kvd_net::shutdown::Shutdown;
-use sd_notify::NotifyState;
 use tokio::sync::watch;
 
 use crate::http;
+
+const ALIVE: &str = "WATCHDOG=1";
+
+/// How long a message waits for a receiver whose queue is full. Beyond it the message is lost, and a warning is logged.
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reports that the member is ready, and then that it is alive, until it stops. It is alive while the check of `/livez`
 /// passes.
@@ -23,14 +30,14 @@ pub(crate) async fn tell(node: Arc<Node>, shutdown: Shutdown) {
         never = keep_alive() => match never {},
         () = shutdown.begun() => return,
     }
-    say(NotifyState::Ready);
+    say("READY=1");
     loop {
         tokio::select! {
             () = tokio::time::sleep(pause()) => {}
             () = shutdown.begun() => return,
         }
         if http::is_alive(&node).await {
-            say(NotifyState::Watchdog);
+            say(ALIVE);
         }
     }
 }
@@ -40,7 +47,7 @@ pub(crate) async fn tell(node: Arc<Node>, shutdown: Shutdown) {
 pub(crate) async fn keep_alive() -> Infallible {
     loop {
         tokio::time::sleep(pause()).await;
-        say(NotifyState::Watchdog);
+        say(ALIVE);
     }
 }
 
@@ -48,29 +55,45 @@ pub(crate) async fn keep_alive() -> Infallible {
 pub(crate) async fn extend_start(status: watch::Receiver<String>) -> Infallible {
     const EXTENSION_MICROSECONDS: u32 = 90_000_000;
     loop {
-        say(NotifyState::Status(&status.borrow().replace('\n', " ")));
-        say(NotifyState::ExtendTimeoutUsec(EXTENSION_MICROSECONDS));
+        say(&format!("STATUS={}", status.borrow().replace('\n', " ")));
+        say(&format!("EXTEND_TIMEOUT_USEC={EXTENSION_MICROSECONDS}"));
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
 /// Removes the status of [`extend_start`].
 pub(crate) fn clear_status() {
-    say(NotifyState::Status(""));
+    say("STATUS=");
 }
 
 /// Reports that the process is stopping.
 pub(crate) fn stopping() {
-    say(NotifyState::Stopping);
+    say("STOPPING=1");
 }
 
 /// The interval of reports: half of the watchdog's timeout.
 fn pause() -> Duration {
-    sd_notify::watchdog_enabled().map_or(Duration::MAX, |limit| limit / 2)
+    let number = |name| env::var(name).ok()?.parse::<u64>().ok();
+    let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(process::id()));
+    let timeout = number("WATCHDOG_USEC").filter(|timeout| is_ours && *timeout > 0);
+    timeout.map_or(Duration::MAX, |timeout| Duration::from_micros(timeout) / 2)
 }
 
-fn say(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
+fn say(message: &str) {
+    if let Err(error) = send(message) {
         tracing::warn!(%error, "systemd could not be notified");
     }
+}
+
+/// Sends one datagram to `NOTIFY_SOCKET`, which is a path, or `@` and the name of an abstract socket.
+fn send(message: &str) -> io::Result<()> {
+    let name = env::var_os("NOTIFY_SOCKET").unwrap_or_default();
+    let address = match name.as_encoded_bytes() {
+        [] => return Ok(()),
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(&name)?,
+    };
+    let socket = UnixDatagram::unbound()?;
+    socket.set_write_timeout(Some(SEND_TIMEOUT))?;
+    socket.send_to_addr(format!("{message}\n").as_bytes(), &address).map(drop)
 }

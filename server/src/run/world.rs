@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use kvd_config::Config;
 use kvd_core::ids::{Incarnation, MemberId};
 use kvd_core::members::Rules;
@@ -15,7 +15,9 @@ use kvd_member::Dialer;
 use kvd_member::config::{MemberConfig, NodeLimits, World};
 use kvd_member::fatal::FatalSignal;
 use kvd_member::lifecycle::{Flags, Identified, InitialCluster, identify};
-use kvd_member::limits::{CHECKPOINT_BYTES, STATE_COMPARE_INTERVAL, STATE_SAMPLE_ENTRIES};
+use kvd_member::limits::{
+    CHECKPOINT_BYTES, COMPRESSION_POLL, STATE_COMPARE_INTERVAL, STATE_SAMPLE_ENTRIES,
+};
 use kvd_member::stores::LiveState;
 use kvd_member::stores::sled::SledStores;
 use kvd_member::threads::Threads;
@@ -40,8 +42,8 @@ const START_BYTES: u64 = 4 * SEGMENT_BYTES + (16 << 20);
 /// Interval between attempts to lock a data directory that another process holds.
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
-/// Interval between checks of the free disk space.
-const SPACE_POLL: Duration = Duration::from_secs(1);
+/// Interval between checks of the free disk space. Health checks must fail within a second of a full disk.
+const SPACE_POLL: Duration = Duration::from_millis(250);
 
 /// The parts that a member shares with the rest of the process.
 #[derive(Clone)]
@@ -61,10 +63,24 @@ pub(super) async fn open_world(
     shared: Shared,
 ) -> anyhow::Result<(Identified, World, LiveState)> {
     let Shared { meters, traces, clients, fatal, shutdown } = shared;
+    if let Some(earlier) = data_of_earlier_image(config) {
+        let earlier = earlier.display();
+        bail!(
+            "{earlier} has this member's data, but the working directory is another one now: start with \
+             --data-dir={earlier}"
+        );
+    }
     make_private(&config.data_dir)
         .with_context(|| format!("cannot create data directory {}", config.data_dir.display()))?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&config.data_dir));
     let mut data_dir = open_once_free(&disk, &config.data_dir).await?;
+    if let Some(kept) = data_dir.set_foreign_database_aside()? {
+        tracing::warn!(
+            ?kept,
+            "member/snap/db has none of this member's data, and is set aside: use `snapshot save` for a backup, and \
+             `snapshot restore` to restore one"
+        );
+    }
     let log = config.wal_dir.as_ref().map(std::path::absolute).transpose()?;
     let initial = InitialCluster::of(config.clone(), dialer.clone());
     let incarnation = Incarnation(random_number()?.max(1));
@@ -83,6 +99,7 @@ pub(super) async fn open_world(
     let free_bytes = meters.disk_free_bytes.clone();
     let folders = Folders { data: config.data_dir.clone(), log: config.wal_dir.clone() };
     let space = watch_space(folders, &disk, wal_disk, free_bytes, &shutdown)?;
+    let measured = Arc::clone(&space.0);
     // Deletes the reserve file if needed, so that a member can start on a full disk.
     if let Err(error) = space.0.make_room(START_BYTES) {
         tracing::warn!(%error, "the reserve file could not be deleted to free disk space");
@@ -102,10 +119,12 @@ pub(super) async fn open_world(
         disk,
         wal,
         sync_delay: Arc::new(|| Duration::ZERO),
+        checkpoint_delay: Arc::new(|| Duration::ZERO),
         segment_bytes: SEGMENT_BYTES,
         markers,
         stores: Arc::new(stores),
         space: space.1,
+        free_bytes: Arc::new(move || measured.free_bytes()),
         room,
         random: Arc::new(Mutex::new(rand::random::<u64>)),
         meters,
@@ -114,6 +133,20 @@ pub(super) async fn open_world(
         shutdown,
     };
     Ok((identified, world, live))
+}
+
+/// The data that a container with a default or relative `--data-dir` would leave behind. The images of earlier releases
+/// ran `kvd` in `/var/lib/kvd`; the image now runs `etcd` in `/var/lib/etcd`.
+fn data_of_earlier_image(config: &Config) -> Option<PathBuf> {
+    let here = std::env::current_dir().ok().filter(|here| here.ends_with("var/lib/etcd"))?;
+    let is_default = config.data_dir == Path::new(&format!("{}.etcd", config.name));
+    let renamed = is_default.then(|| config.data_dir.with_extension("kvd"));
+    let has_member = |data_dir: &PathBuf| data_dir.join("member").exists();
+    let mut earlier = [config.data_dir.clone()]
+        .into_iter()
+        .chain(renamed)
+        .map(|own| here.with_file_name("kvd").join(own));
+    earlier.find(has_member).filter(|_| !has_member(&config.data_dir))
 }
 
 /// Creates a directory that only this user can read. An existing one keeps its mode, because the operator may have
@@ -163,6 +196,8 @@ pub(super) fn member_config(
             txn_ops_max: config.txn_ops_max,
             quota_bytes: config.quota_bytes,
             clears_alarm: config.clears_alarm,
+            compresses: config.compresses,
+            compression_poll: COMPRESSION_POLL,
             election_ms: config.election_ms,
             heartbeat_ms: config.heartbeat_ms,
             watch_progress_interval: config.watch_progress_interval,

@@ -86,7 +86,13 @@ impl Election for ElectionService {
         let observer = Observer { recipes, prefix, told: None };
         let leaders = stream::unfold(Some(observer), |observer| async {
             let mut observer = observer?;
-            match observer.next().await {
+            let recipes = observer.recipes.clone();
+            let next = tokio::select! {
+                biased;
+                next = observer.next() => next,
+                status = recipes.given_up() => Err(status),
+            };
+            match next {
                 Ok(leader) => Some((Ok(leader), Some(observer))),
                 Err(status) => Some((Err(plain(status)), None)),
             }

@@ -1,4 +1,4 @@
-//! gRPC's health service. It reports SERVING while the member is ready for traffic, but not while the member stops.
+//! gRPC's health service. It reports SERVING while the member is ready for traffic, but not while it is sick or stops.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,6 +11,8 @@ use kvd_proto::health::health_check_response::ServingStatus;
 use kvd_proto::health::health_server::Health;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
+
+use crate::grpc::status;
 
 /// Serves health.
 pub(crate) struct HealthService {
@@ -36,7 +38,11 @@ impl Health for HealthService {
             return Err(Status::not_found("unknown service"));
         }
         let ready = self.node.is_ready() && !self.shutdown.is_begun();
-        Ok(Response::new(answer(serving(ready))))
+        let mut response = Response::new(answer(serving(ready)));
+        if let Some(cause) = self.node.hindrance() {
+            *response.metadata_mut() = status::with_cause(cause);
+        }
+        Ok(response)
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::HealthCheckResponse, Status>> + Send>>;
@@ -52,8 +58,14 @@ impl Health for HealthService {
             let open = unknown.chain(stream::pending()).take_until(stopping);
             return Ok(Response::new(Box::pin(open)));
         }
-        let changes =
-            WatchStream::new(self.node.readiness()).map(|ready| Ok(answer(serving(ready))));
+        let started = WatchStream::new(self.node.readiness()).map(drop);
+        let judged = WatchStream::from_changes(self.node.condition()).map(drop);
+        let (node, mut told) = (Arc::clone(&self.node), None);
+        let changes = stream::select(started, judged).filter_map(move |()| {
+            let ready = node.is_ready();
+            let is_news = told.replace(ready) != Some(ready);
+            std::future::ready(is_news.then(|| Ok(answer(serving(ready)))))
+        });
         let last = stream::iter([Ok(answer(ServingStatus::NotServing))]);
         let until_stop = changes.take_until(Box::pin(stopping)).chain(last);
         Ok(Response::new(Box::pin(until_stop)))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use kvd_core::command::{Command, Txn};
-use kvd_core::outcome::{Applied, Rejection, Response as Answer};
+use kvd_core::outcome::{Applied, OpAnswer, Rejection, Response as Answer, TxnAnswer};
 use kvd_core::query::{EncodedKeys, Keys, ReadTxn};
 use kvd_member::Caller;
 use kvd_member::budget::Share;
@@ -20,7 +20,7 @@ use super::range_stream;
 use super::write::write;
 use crate::grpc::call::{Call, decode, respond};
 use crate::grpc::methods::KV;
-use crate::grpc::{one_message, request_id, status};
+use crate::grpc::{one_message, request_id, request_message, status};
 
 /// An answer, and the share of the budget that covers its memory until it is sent.
 pub(super) type Counted<T> = Result<(Response<T>, Share), Status>;
@@ -40,6 +40,7 @@ impl KvService {
     pub(super) async fn answer(&self, call: Call) -> Result<axum::response::Response, Status> {
         let Call { method, mut caller, head, requests, claim } = call;
         let (message, _share) = requests.only().await?;
+        caller.kind = request_message::kind(&message, method.id.name == "Txn");
         if let Some(claim) = claim {
             // A streamed range keeps slices of its request.
             claim.keep(message.len())?;
@@ -79,7 +80,7 @@ impl KvService {
 
     /// Reads keys.
     async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> Result<Encoded, Status> {
-        self.node.reader().count_range();
+        self.node.reader().count_ranges(1);
         let consistency = convert::consistency(request.serializable);
         let admitted = self.node.reader().admit(caller, consistency).map_err(status::status)?;
         let query = convert::range_query(request).map_err(status::rejected)?;
@@ -95,7 +96,7 @@ impl KvService {
         caller: &Caller,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
-        self.node.reader().count_range();
+        self.node.reader().count_ranges(1);
         let consistency = convert::consistency(request.serializable);
         let query = convert::range_query(request).map_err(status::rejected)?;
         let read = self.node.reader().read(caller, consistency, Keys(query)).await;
@@ -155,6 +156,8 @@ impl KvService {
         let header = self.written(&applied);
         match applied.outcome {
             Ok(Answer::Txn(answer)) => {
+                // As in etcd, all members count its comparisons, but only this one counts its ranges.
+                self.node.reader().count_ranges(ranges_in(&answer));
                 let response = pb::TxnResponse { header, ..convert::txn_response(answer) };
                 Ok((request_id::answer(response, applied.repeated), share))
             }
@@ -193,8 +196,10 @@ impl KvService {
         txn: Txn,
     ) -> Counted<pb::TxnResponse> {
         let admitted = self.node.reader().admit(caller, consistency).map_err(status::status)?;
+        let compares = txn.compares.len();
         let read = admitted.read(ReadTxn(txn)).await;
         let (answer, _revision, share) = read.map_err(status::status)?;
+        self.node.reader().count_ranges(compares + ranges_in(&answer));
         let header = header(self.node.header(), answer.revision);
         Ok((Response::new(pb::TxnResponse { header, ..convert::txn_response(answer) }), share))
     }
@@ -203,4 +208,14 @@ impl KvService {
     fn written(&self, applied: &Applied) -> Option<pb::ResponseHeader> {
         header(self.node.header(), applied.revision)
     }
+}
+
+/// The number of ranges that a transaction has read.
+fn ranges_in(answer: &TxnAnswer) -> usize {
+    let ranges = |answer: &OpAnswer| match answer {
+        OpAnswer::Range(..) => 1,
+        OpAnswer::Txn(nested) => ranges_in(nested),
+        OpAnswer::Put(..) | OpAnswer::DeleteRange(..) => 0,
+    };
+    answer.responses.iter().map(ranges).sum()
 }

@@ -190,7 +190,12 @@ async fn renew(
     let caller = caller.next().await?;
     // As in etcd, the header states a revision from before the renewal.
     let header = header(node.header(), node.revision());
-    let ttl = node.leases().renew(&caller, LeaseId(id)).await.map_err(status::status)?;
+    // A sick member can often still ask the leader. That saves the leases of clients which know no other member.
+    let ttl = tokio::select! {
+        biased;
+        ttl = node.leases().renew(&caller, LeaseId(id)) => ttl.map_err(status::status)?,
+        cause = node.door().gives_up() => return Err(status::unavailable(Unavailable::Sick(cause))),
+    };
     Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
 }
 

@@ -83,7 +83,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let status = self.node.status();
+        let status = self.node.measured_status().await;
         let mut response = Response::new(convert::status_response(&status));
         if let Some(topology) = status.topology {
             // etcd's message has no field for it.
@@ -131,9 +131,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let backup =
-            self.node.maintenance().backup(&caller::of(&request)?).await.map_err(status::status)?;
-        Ok(Response::new(Box::pin(backup::messages(backup.parts))))
+        let parts = self.node.maintenance().backup(&caller::of(&request)?);
+        Ok(Response::new(Box::pin(backup::messages(parts.map_err(status::status)?))))
     }
 
     async fn move_leader(

@@ -16,6 +16,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod members;
+mod quota;
 mod range;
 mod range_stream;
 mod recipe;
@@ -37,6 +38,7 @@ use kvd_proto::etcdserverpb::lease_server::LeaseServer;
 use kvd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use kvd_proto::health::health_server::HealthServer;
 use kvd_proto::members::members_server::MembersServer;
+use kvd_proto::quota::quotas_server::QuotasServer;
 use kvd_proto::session::sessions_server::SessionsServer;
 use kvd_proto::v3electionpb::election_server::ElectionServer;
 use kvd_proto::v3lockpb::lock_server::LockServer;
@@ -53,6 +55,7 @@ use self::lease::LeaseService;
 use self::lock::LockService;
 use self::maintenance::MaintenanceService;
 use self::members::MembersService;
+use self::quota::QuotasService;
 use self::recipe::Recipes;
 use self::sessions::SessionsService;
 use self::watch::WatchService;
@@ -89,6 +92,7 @@ pub fn services(
     let election = ElectionServer::new(ElectionService::new(recipes));
     let sessions = SessionsServer::new(SessionsService::new(Arc::clone(&node)));
     let members = MembersServer::new(MembersService::new(Arc::clone(&node), times));
+    let quotas = QuotasServer::new(QuotasService::new(Arc::clone(&node)));
     let health = HealthServer::new(HealthService::new(Arc::clone(&node), shutdown));
     // These services get only messages whose size was checked, so tonic must not refuse any with a text of its own.
     let generated = Routes::default()
@@ -100,6 +104,7 @@ pub fn services(
         .add_service(election.max_decoding_message_size(usize::MAX))
         .add_service(sessions.max_decoding_message_size(usize::MAX))
         .add_service(members.max_decoding_message_size(usize::MAX))
+        .add_service(quotas.max_decoding_message_size(usize::MAX))
         .add_service(health.max_decoding_message_size(usize::MAX))
         .into_axum_router();
     let api = Arc::new(Api { node, credentials, interceptor, kv, watch, generated });

@@ -2,6 +2,9 @@
 //!
 //! Together, the pieces are the answer of Range. Only the last one has the header, `more` and `count`. Only the first
 //! one needs the leader. If the revision is compacted meanwhile, the stream ends with that error.
+//!
+//! A sorted range cannot be continued from a key. So it is read once, as Range reads it and within the same limits, and
+//! only its answer is cut into pieces.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,14 +17,16 @@ use http_body_util::StreamBody;
 use kvd_core::command::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
 use kvd_core::ids::Revision;
 use kvd_core::outcome::Rejection;
-use kvd_core::query::{Keys, MoreKeys};
+use kvd_core::query::{EncodedKeys, Keys, MoreKeys};
 use kvd_core::range::{KeyRange, key_after};
+use kvd_core::view::{EncodedKvs, EncodedRange};
 use kvd_member::Caller;
-use kvd_member::error::RequestError;
+use kvd_member::error::{RequestError, Unavailable};
 use kvd_member::node::Node;
 use kvd_member::request::Consistency;
 use kvd_proto::etcdserverpb as pb;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -40,25 +45,9 @@ pub(super) fn open(
     // Each chunk is admitted again, but this error comes before those of the request.
     let _admitted = node.reader().admit(&caller, consistency).map_err(status::status)?;
     let query = convert::range_query(request).map_err(status::rejected)?;
-    let in_key_order = query.sort_order == SortOrder::None
-        || (query.sort_order == SortOrder::Ascend && query.sort_target == SortTarget::Key);
-    if !in_key_order {
-        return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
-    }
     if query.filter != RevisionFilter::default() {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
-    let first = Cursor {
-        query: RangeQuery {
-            revision: query.revision.filter(|revision| revision.0 > 0),
-            sort_order: SortOrder::None,
-            sort_target: SortTarget::Key,
-            ..query
-        },
-        consistency,
-        keys: STREAM_KEYS_FIRST,
-        pinned: None,
-    };
     let (frames, body) = mpsc::channel(1);
     // A task reads the next piece while this one is being sent. Unlike a body, it also runs while the client takes
     // nothing, so it never keeps its place in the queue of a budget.
@@ -66,7 +55,7 @@ pub(super) fn open(
         let ended = tokio::select! {
             biased;
             () = frames.closed() => return,
-            ended = send(&node, &caller, first, &frames) => ended,
+            ended = send(&node, &caller, consistency, query, &frames) => ended,
         };
         let status = ended.map_or_else(status::status, |()| Status::ok(""));
         let _client_gone = frames.send(Frame::trailers(messages::trailers(&status))).await;
@@ -78,10 +67,15 @@ pub(super) fn open(
 async fn send(
     node: &Node,
     caller: &Caller,
-    first: Cursor,
+    consistency: Consistency,
+    query: RangeQuery,
     frames: &mpsc::Sender<Frame<Bytes>>,
 ) -> Result<(), RequestError> {
-    let mut next = Some(first);
+    if query.sort_target != SortTarget::Key || query.sort_order == SortOrder::Descend {
+        return Box::pin(send_sorted(node, caller, consistency, query, frames)).await;
+    }
+    let query = RangeQuery { revision: query.revision.filter(|revision| revision.0 > 0), ..query };
+    let mut next = Some(Cursor { query, consistency, keys: STREAM_KEYS_FIRST, pinned: None });
     while let Some(cursor) = next
         && let Ok(place) = frames.reserve().await
     {
@@ -98,6 +92,48 @@ async fn send(
         };
     }
     Ok(())
+}
+
+/// Sends the keys that Range would answer, and then a piece with the header and the counts.
+async fn send_sorted(
+    node: &Node,
+    caller: &Caller,
+    consistency: Consistency,
+    query: RangeQuery,
+    frames: &mpsc::Sender<Frame<Bytes>>,
+) -> Result<(), RequestError> {
+    let read = node.reader().admit(caller, consistency)?.read(EncodedKeys(query)).await;
+    let (EncodedRange { kvs, more, count }, revision, share) = read?;
+    match kvs {
+        EncodedKvs::Whole(kvs) => {
+            send_keys(frames, share.attach(Bytes::from(kvs).slice(EncodedKvs::ROOM..))).await;
+        }
+        EncodedKvs::InPieces(keys) => {
+            let mut left = keys.left_bytes();
+            let mut pieces = node.large_answers().read_pieces(caller, *keys, share).await?;
+            while left > 0 {
+                let piece = pieces.recv().await.ok_or(Unavailable::Stopped)??;
+                left = left.saturating_sub(piece.len() as u64);
+                send_keys(frames, piece).await;
+            }
+        }
+    }
+    let header = header(node.header(), revision);
+    let last = encoded(pb::RangeResponse { header, more, count, kvs: Vec::new() })?;
+    let _client_gone = frames.send(Frame::data(last)).await;
+    Ok(())
+}
+
+/// Sends the encoded keys of a RangeResponse as one piece, without copying them.
+async fn send_keys(frames: &mpsc::Sender<Frame<Bytes>>, keys: Bytes) {
+    // The response is the only field of a piece.
+    let mut field = Vec::new();
+    encode_key(1, WireType::LengthDelimited, &mut field);
+    encode_varint(keys.len() as u64, &mut field);
+    let head = [&messages::prefix((field.len() + keys.len()) as u64)[..], &field].concat();
+    for frame in [head.into(), keys] {
+        let _client_gone = frames.send(Frame::data(frame)).await;
+    }
 }
 
 /// Where the next piece begins.

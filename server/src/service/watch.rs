@@ -101,6 +101,7 @@ impl Client {
             () = self.tick() => {}
             () = leader_lost => self.stream.end(Unavailable::NoLeader),
             () = self.node.door().moved() => self.stream.end(Unavailable::Moved),
+            cause = self.node.door().gives_up() => self.stream.end(Unavailable::Sick(cause)),
             () = self.shutdown.begun() => self.stream.end(Unavailable::Stopped),
         }
     }

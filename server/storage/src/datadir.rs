@@ -7,6 +7,7 @@
 //!   CURRENT      text: which state-<n> is live
 //!   FOUNDING, …  rarely there: the [`Markers`], which tell the next start what has happened
 //!   TIMES        the program's notes on when which revision was the newest
+//!   snap/        no data: start scripts look for it, and it keeps etcd out
 //!   wal/         the log
 //!   state-<n>/   a checkpoint store
 //! ```
@@ -21,6 +22,7 @@ mod error;
 mod files;
 mod log_folder;
 mod markers;
+mod snap;
 mod texts;
 
 use std::io;
@@ -36,10 +38,10 @@ pub use self::beside::NewMemberDir;
 pub use self::error::DataDirError;
 use self::error::io_error;
 use self::files::{read_text, remove_file, replace_text};
-pub use self::log_folder::FoundLog;
 use self::log_folder::LogFolder;
+pub use self::log_folder::{FoundLog, LogFlaw};
 pub use self::markers::{
-    ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers,
+    ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers, Repair,
 };
 use self::texts::{Flaw, current_text, format_text, parse_current, parse_format};
 use crate::fs::Disk;
@@ -118,6 +120,11 @@ impl DataDir {
             Some(text) => {
                 let (identity, format) = parse_format(&text).map_err(|flaw| dir.flaw(flaw))?;
                 (dir.identity, dir.format) = (Some(identity), format);
+                match snap::create(&*dir.disk) {
+                    // A member must start even on a full device.
+                    Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+                    created => created.map_err(|error| dir.io_error(error))?,
+                }
             }
             None => dir.check_unused()?,
         }
@@ -162,7 +169,7 @@ impl DataDir {
         self.markers().write(&Marker::Founding(true))?;
         self.replace(FORMAT, &format_text(&identity, self.format))?;
         self.identity = Some(identity);
-        Ok(())
+        snap::create(&*self.disk).map_err(|error| self.io_error(error))
     }
 
     /// The directory's owner; `None` if it has never been used.
@@ -257,8 +264,8 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             other => other.map_err(|error| self.io_error(error))?,
         };
-        if names.iter().any(|name| name == "snap") || wal.iter().any(|name| name.ends_with(".wal"))
-        {
+        let snap = snap::of_etcd(&*self.disk).map_err(|error| self.io_error(error))?;
+        if snap.is_some() || wal.iter().any(|name| name.ends_with(".wal")) {
             return Err(DataDirError::Etcd { root: self.root.clone() });
         }
         if self.markers().read()?.restoring {
@@ -348,7 +355,7 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_named() {
-        let text = with_crc("kvd data directory\nformat 3\nsomething new\n".to_owned());
-        assert!(matches!(parse_format(&text), Err(Flaw::Newer(3))));
+        let text = with_crc("kvd data directory\nformat 99\nsomething new\n".to_owned());
+        assert!(matches!(parse_format(&text), Err(Flaw::Newer(99))));
     }
 }

@@ -40,6 +40,10 @@ pub trait Disk: Send + Sync {
     fn overwrite_in_place(&self, _folder: &Path) -> io::Result<()> {
         Ok(())
     }
+    /// Whether a folder is a link, or on another device than the root, so that it can be absent while the root is there.
+    fn is_elsewhere(&self, _folder: &Path) -> bool {
+        false
+    }
     /// Names of the entries of a folder, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
     /// Renames a file or folder, replacing a file of that name.

@@ -72,7 +72,9 @@ pub struct SpaceWatch {
     log: Option<Arc<dyn Disk>>,
     thresholds: Thresholds,
     every: Duration,
+    /// Never held during a call of the device, because threads that must not block read it.
     state: Mutex<WatchState>,
+    ballast: Mutex<Ballast>,
 }
 
 struct WatchState {
@@ -82,7 +84,6 @@ struct WatchState {
     /// Whether `free_bytes` are those of the log's separate device.
     is_of_log: bool,
     last_look: Option<Duration>,
-    ballast: Ballast,
 }
 
 impl SpaceWatch {
@@ -95,15 +96,9 @@ impl SpaceWatch {
     ) -> io::Result<Self> {
         let free_bytes = disk.free_bytes()?;
         let level = thresholds.next(Level::Plenty, free_bytes);
-        let ballast = Ballast::open(&*disk, ballast)?;
-        let state = Mutex::new(WatchState {
-            level,
-            free_bytes,
-            is_of_log: false,
-            last_look: None,
-            ballast,
-        });
-        Ok(Self { disk, log: None, thresholds, every, state })
+        let ballast = Mutex::new(Ballast::open(&*disk, ballast)?);
+        let state = Mutex::new(WatchState { level, free_bytes, is_of_log: false, last_look: None });
+        Ok(Self { disk, log: None, thresholds, every, state, ballast })
     }
 
     /// Also measures the log's separate device; the device with less room counts.
@@ -134,7 +129,7 @@ impl SpaceWatch {
 
     /// Length of the ballast in bytes.
     pub fn ballast_bytes(&self) -> u64 {
-        self.lock().ballast.bytes
+        self.ballast().bytes
     }
 
     /// Measures if it is time; `now` is the time since some fixed moment. Returns the level if it has changed. While
@@ -145,22 +140,20 @@ impl SpaceWatch {
             return Ok(None);
         }
         state.last_look = Some(now);
-        let mut free = self.disk.free_bytes()?;
-        state.is_of_log = false;
-        if let Some(log) = &self.log {
-            let free_for_log = log.free_bytes()?;
-            state.is_of_log = free_for_log < free;
-            free = free.min(free_for_log);
-        }
-        state.free_bytes = free;
-        let before = state.level;
-        state.level = self.thresholds.next(before, free);
-        if state.level == Level::Plenty {
+        drop(state);
+        let free_for_state = self.disk.free_bytes()?;
+        let free_for_log = self.log.as_ref().map(|log| log.free_bytes()).transpose()?;
+        let free = free_for_state.min(free_for_log.unwrap_or(u64::MAX));
+        let mut state = self.lock();
+        let (before, level) = (state.level, self.thresholds.next(state.level, free));
+        (state.level, state.free_bytes, state.is_of_log) = (level, free, free < free_for_state);
+        drop(state);
+        if level == Level::Plenty {
             // A failed growth of the ballast is retried at the next measurement. The level must be reported anyway, or
             // a member that has room again would refuse writes forever.
-            let _tried_again = self.grow(&mut state.ballast, free);
+            let _tried_again = self.grow(&mut self.ballast(), free);
         }
-        Ok((state.level != before).then_some(state.level))
+        Ok((level != before).then_some(level))
     }
 
     /// Whether this many bytes can be written now. Releases the ballast if necessary.
@@ -168,7 +161,7 @@ impl SpaceWatch {
         if self.disk.free_bytes()? >= bytes {
             return Ok(true);
         }
-        self.lock().ballast.release(&*self.disk)?;
+        self.ballast().release(&*self.disk)?;
         Ok(self.disk.free_bytes()? >= bytes)
     }
 
@@ -187,6 +180,10 @@ impl SpaceWatch {
             }
             other => other,
         }
+    }
+
+    fn ballast(&self) -> MutexGuard<'_, Ballast> {
+        self.ballast.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {

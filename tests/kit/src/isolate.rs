@@ -5,6 +5,9 @@ use std::process::Command;
 use std::thread;
 
 use anyhow::{Context as _, ensure};
+use kvd_cluster::disk::PRIVATE_MOUNTS;
+
+use crate::programs;
 
 /// Set in the process that runs the body.
 const INSIDE: &str = "TEST_IS_ISOLATED";
@@ -28,6 +31,19 @@ pub fn in_own_process(
     ensure!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
     eprintln!("{printed}");
     Ok(())
+}
+
+/// The same in a process with private mounts, for a [`LoopDisk`](kvd_cluster::disk::LoopDisk). Needs root and these
+/// programs.
+pub fn in_private_mounts(
+    needed: &[&str],
+    body: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    programs::ensure_root()?;
+    for name in ["unshare", "mount", "umount", "fsfreeze", "python3"].iter().chain(needed) {
+        programs::find(name)?;
+    }
+    in_own_process(&PRIVATE_MOUNTS, body)
 }
 
 /// Whether [`in_own_process`] started this process.

@@ -70,7 +70,8 @@ pub(crate) fn check(input: Input<'_>) -> bool {
     let chunks: Vec<Result<Bytes, Infallible>> =
         chunks(&body, input.chunking).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
     let chunks = axum::body::Body::from_stream(stream::iter(chunks));
-    let mut incoming = Incoming::new(intake, None, &headers, chunks).expect("gzip is supported");
+    let mut incoming = Incoming::new(intake, &kvd_member::Caller::OWN, &headers, chunks)
+        .expect("gzip is supported");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let (runtime, mut rest) = (runtime.expect("a runtime starts"), &body[..]);
     loop {

@@ -17,9 +17,14 @@ type Next = Result<Option<AppendRequest>, Code>;
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let id = |index| Some(LogId { term: 2, node: 7, index });
-    let entry = |index, bytes| LogEntry { log_id: id(index), payload: vec![1; bytes].into() };
+    let entry = |index, bytes| LogEntry {
+        log_id: id(index),
+        payload: vec![1; bytes].into(),
+        ticket_sender: 9,
+        ticket_number: index,
+    };
     let vote = Some(Ballot { term: 2, node: 7, committed: true });
-    let heartbeat = AppendRequest { vote, previous: id(4), entries: Vec::new(), committed: id(3) };
+    let heartbeat = AppendRequest { vote, previous: id(4), committed: id(3), ..Default::default() };
     let append = AppendRequest { entries: vec![entry(5, 0), entry(6, 300)], ..heartbeat.clone() };
     let (one, mut other) = duplex(1 << 16);
     let mut frames = Frames::new(Box::new(one), Bytes::new());

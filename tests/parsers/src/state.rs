@@ -30,7 +30,15 @@ pub(crate) fn members() -> Membership {
 
 pub(crate) fn put(key: &'static str, lease: i64) -> Put {
     let (key, value, lease) = (key.into(), "v".into(), LeaseId(lease));
-    Put { key, value, lease, prev_kv: true, ignore_value: false, ignore_lease: false }
+    Put {
+        key,
+        value,
+        lease,
+        prev_kv: true,
+        ignore_value: false,
+        ignore_lease: false,
+        compressed: None,
+    }
 }
 
 /// A log with a membership, keys, a lease, a session, and each kind of command.

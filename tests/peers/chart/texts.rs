@@ -69,7 +69,13 @@ fn settings(places: &[Place], text: impl Fn(usize) -> String) -> Result<String> 
 }
 
 fn objects(settings: &str) -> Result<Value> {
-    Ok(Rendered::new(settings)?.documents.into_iter().map(|(_, object)| object).collect())
+    let mut objects: Vec<Value> =
+        Rendered::new(settings)?.documents.into_iter().map(|(_, object)| object).collect();
+    // Every text in the pod changes its checksum.
+    for set in objects.iter_mut().filter(|object| object["kind"] == "StatefulSet") {
+        set["metadata"]["annotations"]["checksum/pod"].take();
+    }
+    Ok(objects.into())
 }
 
 #[test]

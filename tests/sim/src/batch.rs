@@ -49,6 +49,8 @@ pub struct Batch {
     pub simulated: Duration,
     /// The slowest convergence, with its seed.
     pub slowest: (Duration, u64),
+    /// The highest [`Report::unserved_percent`], with its seed.
+    pub unserved: (u64, u64),
     /// Number of events of each kind.
     pub coverage: Coverage,
     /// Failed seeds, in the order in which they failed.
@@ -62,10 +64,25 @@ impl Runner {
     /// The violation that it reports.
     pub fn run(&self, seed: u64) -> Result<Report, Failure> {
         let failed = |what: String| Failure { seed, what: format!("{what}\n{}", self.again(seed)) };
-        let output = self.output(seed, false).map_err(failed)?;
+        let output = self.output(seed, &[]).map_err(failed)?;
         match serde_json::from_slice(&output.stdout) {
             Ok(report) if output.status.success() => Ok(report),
             _ => Err(failed(String::from_utf8_lossy(&output.stderr).trim_end().to_owned())),
+        }
+    }
+
+    /// Runs a [drill](crate::drill) with one seed; returns its measurements.
+    ///
+    /// # Errors
+    /// The limit that it exceeded, and the command that reproduces it.
+    pub fn drill(&self, name: &str, seed: u64) -> Result<String, String> {
+        let failed = |what: String| format!("{what}\n{} --drill {name}", self.again(seed));
+        let output = self.output(seed, &["--drill", name]).map_err(failed)?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
+        if output.status.success() {
+            Ok(text(&output.stdout))
+        } else {
+            Err(failed(text(&output.stderr)))
         }
     }
 
@@ -74,7 +91,7 @@ impl Runner {
     /// # Errors
     /// If it cannot be started, or does not end.
     pub fn log(&self, seed: u64) -> Result<(Vec<u8>, Vec<u8>), String> {
-        let output = self.output(seed, true)?;
+        let output = self.output(seed, &["--log"])?;
         Ok((output.stderr, output.stdout))
     }
 
@@ -112,14 +129,11 @@ impl Runner {
         }
     }
 
-    fn output(&self, seed: u64, log: bool) -> Result<std::process::Output, String> {
+    fn output(&self, seed: u64, options: &[&str]) -> Result<std::process::Output, String> {
         let mut command = Command::new(&self.program);
-        command.arg(seed.to_string()).env("RUST_BACKTRACE", "0");
+        command.arg(seed.to_string()).args(options).env("RUST_BACKTRACE", "0");
         if let Some(mutant) = &self.mutant {
             command.args(["--mutant", mutant]);
-        }
-        if log {
-            command.arg("--log");
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().map_err(|error| format!("cannot start: {error}"))?;
@@ -174,6 +188,7 @@ impl Batch {
                 self.looks += report.looks;
                 self.simulated += report.simulated;
                 self.slowest = self.slowest.max((report.converged_after, seed));
+                self.unserved = self.unserved.max((report.unserved_percent, seed));
                 self.coverage.join(&report.coverage);
             }
             Err(failure) => {
@@ -197,6 +212,10 @@ impl Batch {
                 "{:>12}  ms, the slowest convergence (seed {})",
                 self.slowest.0.as_millis(),
                 self.slowest.1
+            ),
+            format!(
+                "{:>12}  % of the limit, the longest time without progress (seed {})",
+                self.unserved.0, self.unserved.1
             ),
         ];
         lines.extend(self.coverage.iter().map(|(what, times)| format!("{times:>12}  {what}")));

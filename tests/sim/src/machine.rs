@@ -9,6 +9,7 @@ mod life;
 mod recovery;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use kvd_core::ids::{Index, MemberId};
 use kvd_member::node::Node;
@@ -20,12 +21,14 @@ use kvd_storage::log::RaftLog;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
+use turmoil::Sim;
 
 use self::life::peer_url;
 use crate::invariant::{Entries, Glance};
+use crate::net::{Gate, NAMES};
 use clock::Clock;
 pub use clock::Gained;
-pub use harm::Image;
+pub use harm::{Image, Part};
 
 /// Port for clients.
 pub const CLIENT_PORT: u16 = 2379;
@@ -62,6 +65,8 @@ pub struct Machine {
     index: usize,
     flags: Flags,
     gained: Gained,
+    /// The gate in front of its peer port.
+    gate: Gate,
     state: Arc<Mutex<MachineState>>,
 }
 
@@ -78,6 +83,12 @@ struct MachineState {
     goes_on_alone: bool,
     rng: StdRng,
     sync_ms: u64,
+    /// Milliseconds that each sync takes in addition.
+    added_ms: u64,
+    /// Simulated time until which the log's device stands still.
+    log_stalls_until: Duration,
+    /// The same for the device of the checkpoints.
+    checkpoints_stall_until: Duration,
     /// The disk at the moment of a power cut during a sync, if there was one.
     cut: Arc<Mutex<Option<SimDisk>>>,
     clock: Clock,
@@ -85,6 +96,8 @@ struct MachineState {
     asked_to_stop: watch::Sender<bool>,
     /// Number of starts.
     lives: u64,
+    /// Number of restarts for a repair of its log.
+    repairs: u64,
     /// It was ended, and [`Machine::take_ended`] has not reported that yet.
     ended: bool,
     /// It asked to be restarted, because its state differs from the others'.
@@ -101,6 +114,12 @@ impl MachineState {
             return Some(Cut::InSync);
         }
         self.stores.is_cut().then_some(Cut::InCheckpoint)
+    }
+
+    /// The additional time of a sync that begins now, on a device that stands still until then.
+    fn added_delay(&self, stalls_until: Duration) -> Duration {
+        let stall = stalls_until.saturating_sub(turmoil::sim_elapsed().unwrap_or_default());
+        stall + Duration::from_millis(self.added_ms)
     }
 
     /// The end of the log, or of the state that was just installed in its place, because the log is dropped a moment
@@ -141,6 +160,8 @@ pub enum Stop {
     Asked,
     /// It was removed from the cluster.
     Removed,
+    /// It restarts its process, to repair its log.
+    Again,
     /// It refused to start.
     Refused(String),
     /// It could not go on.
@@ -153,8 +174,8 @@ impl Stop {
     pub fn is_removal(&self) -> bool {
         match self {
             Self::Removed => true,
-            Self::Refused(reason) => reason.contains("was removed from the cluster for good"),
-            Self::Asked | Self::Fatal(_) => false,
+            Self::Refused(reason) => reason.contains("permanently removed from the cluster"),
+            Self::Asked | Self::Again | Self::Fatal(_) => false,
         }
     }
 }
@@ -172,22 +193,38 @@ impl Machine {
             goes_on_alone: false,
             rng: StdRng::seed_from_u64(seed),
             sync_ms: flags.sync_ms,
+            added_ms: 0,
+            log_stalls_until: Duration::ZERO,
+            checkpoints_stall_until: Duration::ZERO,
             cut: Arc::default(),
             clock: Clock::default(),
             asked_to_stop: watch::Sender::new(false),
             lives: 0,
+            repairs: 0,
             ended: false,
             wants_rebuild: false,
             stopped: None,
             node: Weak::new(),
             log: None,
         };
-        Self { index, flags, gained, state: Arc::new(Mutex::new(state)) }
+        Self { index, flags, gained, gate: Gate::default(), state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Adds it to a simulation, as the host with its name.
+    pub fn start_in(&self, sim: &mut Sim<'_>) {
+        let machine = self.clone();
+        sim.host(NAMES[self.index], move || {
+            let machine = machine.clone();
+            async move {
+                machine.run().await;
+                Ok(())
+            }
+        });
     }
 
     /// Runs the member until its host is crashed. If the member stops by itself, that is recorded, and the host stays
     /// idle.
-    pub async fn run(self) {
+    async fn run(self) {
         let keeps_time = self.clone().keep_time();
         let stop = tokio::select! {
             biased;
@@ -195,6 +232,7 @@ impl Machine {
             () = keeps_time => unreachable!("time does not end"),
         };
         tracing::info!(?stop, "stopped");
+        self.state().repairs += u64::from(stop == Stop::Again);
         self.state().stopped = Some(stop);
         std::future::pending().await
     }
@@ -210,6 +248,13 @@ impl Machine {
     #[must_use]
     pub fn cut(&self) -> Option<Cut> {
         self.state().cut()
+    }
+
+    /// Whether it runs, and was not told to stop.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        let state = self.state();
+        state.node.strong_count() > 0 && state.stopped.is_none() && !*state.asked_to_stop.borrow()
     }
 
     /// Whether an operation is still set to fail.
@@ -259,6 +304,12 @@ impl Machine {
         self.state().wants_rebuild
     }
 
+    /// How often it has restarted to repair its log.
+    #[must_use]
+    pub fn repairs(&self) -> u64 {
+        self.state().repairs
+    }
+
     /// How often in a row its state was rebuilt.
     #[must_use]
     pub fn rebuilds(&self) -> u32 {
@@ -284,6 +335,7 @@ impl Machine {
             member: self.index,
             id: status.header.member_id.0,
             life: state.lives,
+            repairs: state.repairs,
             term: status.header.term.0,
             leads: status.leader == Some(status.header.member_id),
             applied: applied.index.0,
@@ -308,6 +360,15 @@ impl Machine {
     #[must_use]
     pub fn leads(&self) -> bool {
         self.node().is_some_and(|node| node.leader() == Some(node.header().member_id))
+    }
+
+    /// Whether it runs, and has applied a membership in which it votes.
+    #[must_use]
+    pub fn votes(&self) -> bool {
+        self.node().is_some_and(|node| {
+            let (view, own) = (node.applied_state(), node.header().member_id);
+            view.membership().1.voters.iter().any(|voters| voters.contains(&own))
+        })
     }
 
     /// Whether it has a durable checkpoint.

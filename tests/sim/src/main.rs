@@ -1,8 +1,9 @@
-//! Runs one seed: prints a report as JSON on stdout, or the violation on stderr.
+//! Runs one seed: prints a report on stdout, or the violation on stderr.
 
 use std::process::ExitCode;
 
 use clap::Parser;
+use kvd_sim::drill;
 use kvd_sim::run::run;
 use mad_turmoil::time::SimClocksGuard;
 use rand::SeedableRng;
@@ -17,6 +18,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Arguments {
     /// Seed of the run.
     seed: u64,
+    /// Run the drill of this name instead of random faults.
+    #[arg(long)]
+    drill: Option<String>,
     /// Write the members' log to stderr, with simulated time.
     #[arg(long)]
     log: bool,
@@ -46,17 +50,17 @@ fn main() -> ExitCode {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(arguments.seed));
     let clocks = SimClocksGuard::init();
     // A separate thread, because this one may have drawn random numbers for its log or arguments.
-    let result = std::thread::spawn(move || run(arguments.seed)).join();
+    let result = std::thread::spawn(move || match &arguments.drill {
+        Some(name) => drill::run(name, arguments.seed),
+        None => serde_json::to_string(&run(arguments.seed)?).map_err(|error| error.to_string()),
+    });
+    let result = result.join();
     drop(clocks);
     let Ok(result) = result else { return ExitCode::FAILURE };
-    match result.map(|report| serde_json::to_string(&report)) {
-        Ok(Ok(report)) => {
+    match result {
+        Ok(report) => {
             kvd_sim::log::print(&report);
             ExitCode::SUCCESS
-        }
-        Ok(Err(error)) => {
-            eprintln!("a report that cannot be written: {error}");
-            ExitCode::FAILURE
         }
         Err(violation) => {
             eprintln!("{violation}");

@@ -1,5 +1,7 @@
 //! turmoil as the server's network, and gRPC channels of clients over it.
 
+mod gate;
+
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -11,12 +13,14 @@ use kvd_net::transport::{Accepted, BoxFuture, BoxIo, Listen, Net};
 use tonic::transport::{Channel, Endpoint};
 use turmoil::net::{TcpListener, TcpStream};
 
+pub use self::gate::Gate;
+
 /// Host names of the members; a run uses the first three, or all.
 pub const NAMES: [&str; 5] = ["m1", "m2", "m3", "m4", "m5"];
 
-/// The simulated network.
-#[derive(Clone, Copy, Debug)]
-pub struct SimNet;
+/// The simulated network. Connections that a listener accepts pass its gate.
+#[derive(Clone, Debug, Default)]
+pub struct SimNet(pub Gate);
 
 impl Net for SimNet {
     fn connect(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<BoxIo>> {
@@ -24,19 +28,21 @@ impl Net for SimNet {
     }
 
     fn listen(&self, _host: String, port: u16) -> BoxFuture<'static, io::Result<Box<dyn Listen>>> {
+        let gate = self.0.clone();
         Box::pin(async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-            Ok(Box::new(SimListen(listener)) as Box<dyn Listen>)
+            Ok(Box::new(SimListen(listener, gate)) as Box<dyn Listen>)
         })
     }
 }
 
-struct SimListen(TcpListener);
+struct SimListen(TcpListener, Gate);
 
 impl Listen for SimListen {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let (stream, from) = self.0.accept().await?;
+            let stream = self.1.admit(stream, from.ip());
             Ok(Accepted { open: Box::new(|| Ok(Box::new(stream))), from: Some(from) })
         })
     }
@@ -77,6 +83,8 @@ pub fn channel_of(user: &'static str, host: &str, port: u16) -> Channel {
 pub fn certified<B>(mut request: http::Request<B>) -> http::Request<B> {
     let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());
     let common_name = agent.and_then(|agent| agent.split(' ').next()).map(str::to_owned);
-    request.extensions_mut().insert(Arc::new(Client { common_name, ..Client::default() }));
+    let connection = request.extensions().get::<Arc<Client>>().map(|it| it.connection.clone());
+    let client = Client { common_name, connection: connection.unwrap_or_default(), address: None };
+    request.extensions_mut().insert(Arc::new(client));
     request
 }

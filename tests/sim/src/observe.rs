@@ -2,25 +2,32 @@
 
 use std::collections::BTreeMap;
 
-use crate::invariant::Glance;
+use crate::invariant::{Glance, Leadership};
 use crate::report::Coverage;
 
 /// Compares the members' values from one check to the next.
 #[derive(Default)]
 pub struct Observer {
-    /// The last known leader with its term.
-    leader: Option<(u64, usize)>,
+    /// The last known leadership, and its member.
+    leader: Option<(Leadership, usize)>,
     last: BTreeMap<usize, Glance>,
     /// Number of events of each kind.
     pub coverage: Coverage,
 }
 
 impl Observer {
+    /// The member that was elected last.
+    #[must_use]
+    pub fn leader(&self) -> Option<usize> {
+        self.leader.map(|(_, member)| member)
+    }
+
     /// Checks all running members.
     pub fn look(&mut self, members: &[Glance]) {
         for glance in members {
-            if glance.leads && self.leader.is_none_or(|(term, _)| term < glance.term) {
-                let led_before = self.leader.replace((glance.term, glance.member));
+            let leadership = (glance.term, glance.id);
+            if glance.leads && self.leader.is_none_or(|(last, _)| last < leadership) {
+                let led_before = self.leader.replace((leadership, glance.member));
                 if led_before.is_some_and(|(_, leader)| leader != glance.member) {
                     self.coverage.count("leader changes");
                 }

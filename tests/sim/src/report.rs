@@ -54,6 +54,8 @@ pub struct Report {
     pub simulated: Duration,
     /// Simulated time from the end of the faults until all members answered.
     pub converged_after: Duration,
+    /// The longest time for which a member of a healthy quorum acknowledged no write, in percent of the limit.
+    pub unserved_percent: u64,
     /// Faults and the cluster's reactions.
     pub coverage: Coverage,
 }

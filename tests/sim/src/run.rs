@@ -12,20 +12,26 @@ use tokio::sync::watch as signal;
 use turmoil::{Builder, Sim};
 
 use crate::audit::{Audit, AuditSlot, HEALTHY_MS, audit};
+use crate::client::probe::{self, Acknowledged};
 use crate::client::{
-    CLIENTS, Scene, caretaker, keeper, kv, lease, member, members, operator, tenant, watch, witness,
+    CLIENTS, Scene, caretaker, keeper, kv, lease, member, members, operator, quota, tenant, watch,
+    witness,
 };
 use crate::fault::{self, Kind, Nemesis};
 use crate::invariant::Invariants;
 use crate::machine::{Flags, Gained, Machine};
 use crate::net::NAMES;
 use crate::observe::Observer;
+use crate::progress::{self, Progress};
 use crate::record::Record;
 use crate::report::Report;
 use crate::rights::Rights;
 
 /// Simulated time with faults.
 const FAULTS_MS: u64 = 8_000;
+
+/// Simulated time by which a lasting fault exceeds the limit on progress.
+const OUTLASTS_MS: u64 = 1_500;
 
 /// Simulated time after which a healthy cluster must have converged.
 const CONVERGED_MS: u64 = 30_000;
@@ -47,6 +53,8 @@ const TICK: Duration = Duration::from_millis(2);
 struct Plan {
     flags: Flags,
     kinds: Vec<Kind>,
+    /// A fault that comes before all others, and lasts so long that the cluster must serve in spite of it.
+    lasting: Option<Kind>,
     latency_max: Duration,
     pause_ms: u64,
     compaction: bool,
@@ -83,6 +91,7 @@ impl Plan {
                 encrypted: false,
             },
             kinds,
+            lasting: None,
             latency_max: Duration::from_millis(rng.random_range(2..25)),
             pause_ms: rng.random_range(20..120),
             compaction: rng.random_bool(0.6),
@@ -112,6 +121,10 @@ impl Plan {
         }
         plan.flags.encrypted = apart.random_bool(0.25);
         plan.changes_rights = apart.random_bool(0.25);
+        plan.lasting = apart.random_bool(0.3).then(|| Kind::draw_sickness(apart));
+        if apart.random_bool(0.4) {
+            plan.kinds.extend((0..5).map(|_| Kind::draw_sickness(apart)));
+        }
         plan
     }
 
@@ -133,16 +146,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
     let machines: Vec<Machine> = (0..plan.machines())
         .map(|index| Machine::new(index, plan.flags, gained.clone(), rng.random()))
         .collect();
-    for (machine, name) in machines.iter().zip(NAMES) {
-        let machine = machine.clone();
-        sim.host(name, move || {
-            let machine = machine.clone();
-            async move {
-                machine.run().await;
-                Ok(())
-            }
-        });
-    }
+    machines.iter().for_each(|machine| machine.start_in(&mut sim));
     let scene = Scene {
         record: Record::new(limits(seed, &plan.flags), gained),
         members: &NAMES[..plan.machines()],
@@ -174,6 +178,21 @@ pub fn run(seed: u64) -> Result<Report, String> {
     if plan.changes_rights {
         tenancy(&mut sim, &scene, seed);
     }
+    if seed % 5 == 2 {
+        let scene = scene.clone();
+        sim.client("quota", async move {
+            scene.begins().await;
+            quota::work(scene, seed).await;
+            Ok(())
+        });
+    }
+    let acknowledged = Acknowledged::default();
+    let (probed, noted) = (scene.clone(), acknowledged.clone());
+    sim.client("probe", async move {
+        probed.begins().await;
+        probe::work(probed, noted).await;
+        Ok(())
+    });
     let nemesis = Nemesis::new(rng.random(), plan.kinds, machines.clone(), plan.latency_max);
     let mut world = World {
         sim,
@@ -181,9 +200,11 @@ pub fn run(seed: u64) -> Result<Report, String> {
         nemesis,
         invariants: Invariants::new(),
         observer: Observer::default(),
+        progress: None,
+        acknowledged,
         settled: plan.settled,
     };
-    let audit = world.live(&scene)?;
+    let audit = world.live(&scene, &plan.flags, plan.lasting)?;
     report(&world, &scene, &plan.flags, &audit)
 }
 
@@ -205,6 +226,8 @@ fn report(
     coverage.add("watch events", summary.watch_events);
     coverage.add("windows searched", summary.windows - summary.windows_given_up);
     coverage.add("windows given up", summary.windows_given_up);
+    let progress = world.progress.as_ref().ok_or("the clients never began")?;
+    coverage.add("runs that served beside a lasting fault", u64::from(progress.has_outlasted));
     if summary.unjudged > 0 {
         return Err(format!("{} answers went too far back to be judged", summary.unjudged));
     }
@@ -215,6 +238,7 @@ fn report(
         looks: world.invariants.looks,
         simulated: world.sim.elapsed(),
         converged_after: audit.converged_after,
+        unserved_percent: 100 * progress.longest_ms / progress::limit_ms(flags.election_ms),
         coverage,
     })
 }
@@ -239,7 +263,8 @@ fn limits(seed: u64, flags: &Flags) -> Limits {
     }
 }
 
-fn network(rng: &mut StdRng, latency_max: Duration) -> Sim<'static> {
+/// The simulation, with links of at most this latency.
+pub(crate) fn network(rng: &mut StdRng, latency_max: Duration) -> Sim<'static> {
     Builder::new()
         .rng_seed(rng.random())
         .enable_random_order()
@@ -307,19 +332,34 @@ struct World<'a> {
     nemesis: Nemesis,
     invariants: Invariants,
     observer: Observer,
+    /// `None` until the clients begin.
+    progress: Option<Progress>,
+    acknowledged: Acknowledged,
     settled: Duration,
 }
 
 impl World<'_> {
     /// Runs the faults, then the audit.
-    fn live(&mut self, scene: &Scene) -> Result<Audit, String> {
+    fn live(
+        &mut self,
+        scene: &Scene,
+        flags: &Flags,
+        lasting: Option<Kind>,
+    ) -> Result<Audit, String> {
         while !*scene.begun.borrow() {
             self.step(scene)?;
         }
-        while self.now_ms() < FAULTS_MS {
+        let limit_ms = progress::limit_ms(flags.election_ms);
+        self.progress = Some(Progress::new(self.machines.len(), limit_ms, self.now_ms()));
+        let mut last_ms = FAULTS_MS;
+        if let Some(kind) = lasting {
+            self.outlast(scene, kind, limit_ms)?;
+            last_ms = last_ms.max(self.now_ms() + FAULTS_MS / 2);
+        }
+        while self.now_ms() < last_ms {
             self.step(scene)?;
             let now_ms = self.now_ms();
-            self.nemesis.strike(&mut self.sim, now_ms);
+            self.nemesis.strike(&mut self.sim, now_ms, last_ms);
         }
         let healed_ms = self.now_ms();
         self.nemesis.heal(&mut self.sim, healed_ms);
@@ -363,6 +403,23 @@ impl World<'_> {
         }
     }
 
+    /// Waits until the cluster serves; then lets one fault last beyond the limit on progress.
+    fn outlast(&mut self, scene: &Scene, kind: Kind, limit_ms: u64) -> Result<(), String> {
+        while self.acknowledged.times_ms().iter().all(|at| *at == 0) {
+            self.step(scene)?;
+            if self.now_ms() > CONVERGED_MS {
+                return Err(self.at("a new cluster acknowledged no write"));
+            }
+        }
+        let now_ms = self.now_ms();
+        let until = now_ms + limit_ms + OUTLASTS_MS;
+        self.nemesis.cause(&mut self.sim, kind, now_ms, until);
+        while self.now_ms() < until {
+            self.step(scene)?;
+        }
+        Ok(())
+    }
+
     /// One tick; any violation after it ends the run.
     fn step(&mut self, scene: &Scene) -> Result<(), String> {
         for (at, machine) in self.machines.iter().enumerate() {
@@ -380,8 +437,17 @@ impl World<'_> {
         self.invariants.look(&glances).map_err(|what| self.at(&what))?;
         match scene.record.violation() {
             Some(violation) => Err(self.at(&violation)),
-            None => Ok(()),
+            None => self.judge_progress(scene, now_ms).map_err(|what| self.at(&what)),
         }
+    }
+
+    fn judge_progress(&mut self, scene: &Scene, now_ms: u64) -> Result<(), String> {
+        let Some(progress) = &mut self.progress else { return Ok(()) };
+        progress.look(now_ms, self.nemesis.condition(), self.observer.leader())?;
+        if scene.goes_on() {
+            progress.judge_writes(now_ms, &self.acknowledged.times_ms())?;
+        }
+        Ok(())
     }
 
     fn at(&self, what: &str) -> String {

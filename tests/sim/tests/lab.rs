@@ -1,12 +1,29 @@
-//! Bugs of the libraries below the simulator, each as a minimal example. If one of these tests fails, the library was
-//! fixed, and its workaround can be removed.
+//! All drills with several seeds, and the bugs of the libraries below the simulator.
 
 use std::time::Duration;
 
+use kvd_kit::settings;
+use kvd_sim::batch::Runner;
 use turmoil::{Builder, net::TcpListener, net::TcpStream};
 
+#[test]
+fn every_drill_keeps_its_limits() {
+    let runner = Runner { program: env!("CARGO_BIN_EXE_kvd-sim").into(), mutant: None };
+    let mut failures = Vec::new();
+    for name in kvd_sim::drill::names() {
+        for seed in settings::seeds(3) {
+            match runner.drill(name, seed) {
+                Ok(measured) => eprintln!("{name}, seed {seed}: {measured}"),
+                Err(exceeded) => failures.push(exceeded),
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
 /// turmoil 0.7.2 draws a message's latency between a link's minimum and maximum. `set_link_latency` sets both, so a
-/// lower maximum set later gives a negative range. The simulator only sets the maximum.
+/// lower maximum set later gives a negative range. The simulator only sets the maximum. If this test fails, the library
+/// was fixed.
 #[test]
 fn turmoil_panics_where_the_greatest_latency_is_below_the_least() {
     let lived = std::panic::catch_unwind(|| {

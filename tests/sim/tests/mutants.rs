@@ -15,32 +15,31 @@ const SEEDS: usize = 1000;
 
 /// Mutants with the seed that last found each; it is tried first. Any change of the server or the simulator may change
 /// these seeds, which makes this test slower until the list is updated.
-/// `cargo peers every_mutant_is_found -- --nocapture` prints the rows that have changed.
+/// `KVD_RECORD=1 cargo peers every_mutant_is_found` writes the rows that have changed into this file.
 const FOUND_BY: &[(&str, u64)] = &[
-    ("answer-before-visible", 4),
+    ("answer-before-visible", 3),
     ("answers-not-loaded", 0),
     ("apply-not-awaited", 0),
-    ("apply-twice", 1),
+    ("apply-twice", 2),
     ("checks-skipped", 11),
     ("compacted-skipped", 4),
     ("compaction-local", 1),
-    ("compaction-too-far", 1),
+    ("compaction-too-far", 4),
     ("compare-stale", 3),
-    ("discarded-retried", 4),
+    ("discarded-retried", 1),
     ("event-before-apply", 0),
     ("event-lost-on-resume", 0),
     ("event-twice", 0),
     ("filter-forgotten", 0),
-    ("folder-unsynced", 3),
-    ("forward-retried", 1),
+    ("folder-unsynced", 2),
+    ("forward-retried", 2),
     ("gap-ignored", 0),
     ("incarnation-unchecked", 25),
-    ("keep-alive-unconfirmed", 69),
-    ("leader-assumed", 5),
+    ("leader-assumed", 9),
     ("lease-by-wall-clock", 0),
     ("lease-leaves-key", 0),
     ("lease-not-detached", 0),
-    ("lease-without-slack", 1),
+    ("lease-without-slack", 0),
     ("leases-not-attached", 1),
     ("leases-not-loaded", 3),
     ("nested-needs-nothing", 11),
@@ -52,14 +51,13 @@ const FOUND_BY: &[(&str, u64)] = &[
     ("purge-early", 0),
     ("read-index-reused", 0),
     ("removed-goes-on", 4),
-    ("rot-cut", 56),
-    ("round-joined-late", 20),
-    ("rows-before-meta", 0),
+    ("round-joined-late", 0),
+    ("rows-before-meta", 8),
     ("silence-is-consent", 0),
-    ("skip-fsync", 0),
+    ("skip-fsync", 2),
     ("truncation-forgotten", 1),
     ("txn-torn-apart", 0),
-    ("vote-forgotten", 0),
+    ("vote-forgotten", 2),
     ("writes-need-nothing", 3),
 ];
 
@@ -92,7 +90,21 @@ fn every_mutant_is_found() {
         .filter(|(_, found)| found.is_none())
         .map(|((mutant, _), _)| *mutant)
         .collect();
+    if kvd_kit::settings::is_recording() {
+        record(&rows, &found);
+    }
     assert!(survivors.is_empty(), "these live on after {SEEDS} seeds: {survivors:?}");
+}
+
+/// Replaces the seeds of these rows in this file.
+fn record(rows: &[(&str, u64)], found: &[Option<u64>]) {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mutants.rs");
+    let mut text = std::fs::read_to_string(path).expect("the source is there");
+    for ((mutant, known), found) in rows.iter().zip(found) {
+        let row = |seed: u64| format!("(\"{mutant}\", {seed}),");
+        text = text.replace(&row(*known), &row(found.unwrap_or(*known)));
+    }
+    std::fs::write(path, text).expect("the source can be written");
 }
 
 /// Searches for a mutant, first with the known seed; returns the seed that finds it.

@@ -11,6 +11,7 @@ use kvd_client::proto::etcdserverpb::{
 use kvd_kit::wait::TIMEOUT;
 
 use crate::fault::caller::Caller;
+use crate::values::noise;
 
 /// Default limit of puts in a transaction.
 const PUTS_PER_TXN: usize = 128;
@@ -22,7 +23,7 @@ pub fn fill(caller: &Caller, prefix: &str, keys: usize, value_bytes: usize) -> a
     for first in (0..keys).step_by(per_txn) {
         let put = |number: usize| PutRequest {
             key: format!("{prefix}{number:07}").into(),
-            value: vec![b'v'; value_bytes].into(),
+            value: noise(value_bytes).into(),
             ..Default::default()
         };
         let success = (first..keys.min(first + per_txn))

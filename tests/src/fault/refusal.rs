@@ -18,7 +18,7 @@ const SECONDS_MAX: &str = "30";
 pub struct Refusal {
     /// The exit code; `None` if a signal ended it.
     pub code: Option<i32>,
-    /// Lines on stderr that are not log lines.
+    /// The messages of fatal lines on stderr, and lines that are not JSON, as earlier releases wrote them.
     pub said: Vec<String>,
     /// Everything on stderr.
     pub stderr: String,
@@ -40,8 +40,11 @@ impl Refusal {
             .output()
             .context("running timeout")?;
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        let is_log = |line: &&str| serde_json::from_str::<Value>(line).is_ok();
-        let said = stderr.lines().filter(|line| !is_log(line)).map(str::to_owned).collect();
+        let reason = |line: &str| match serde_json::from_str::<Value>(line) {
+            Ok(_) => fatal_message(line),
+            Err(_) => Some(line.to_owned()),
+        };
+        let said = stderr.lines().filter_map(reason).collect();
         Ok(Self { code: output.status.code(), said, stderr })
     }
 
@@ -54,6 +57,12 @@ impl Refusal {
         }
         Ok(())
     }
+}
+
+/// The message of a line of JSON whose level is `fatal`.
+pub fn fatal_message(line: &str) -> Option<String> {
+    let event: Value = serde_json::from_str(line).ok()?;
+    event["msg"].as_str().filter(|_| event["level"] == "fatal").map(str::to_owned)
 }
 
 /// The files in a folder, each with its size and the hash of its content. Compare two of these to find changes.

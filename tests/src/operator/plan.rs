@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 /// The sizes between which a cluster grows and shrinks.
 pub const SIZES: [usize; 2] = [3, 5];
 
-/// Seeds of a short test; together they take every kind of step.
+/// Seeds of a short test; together they take every kind of step but the [sicknesses](Kind::SICKNESSES).
 pub const SHORT_SEEDS: [u64; 3] = [11_545, 11_546, 11_547];
 /// Steps of each of them.
 pub const SHORT_STEPS: u64 = 13;
@@ -99,6 +99,26 @@ kinds! {
     RestoreSame = "restore a snapshot with --bump-revision=0", 8;
     /// The quota is filled, and space is freed.
     FillQuota = "quota filled, compacted, disarmed", 8;
+    /// A member's disk stands still, until the others serve without it.
+    FreezeDisk = "sick: disk frozen", 10;
+    /// Another program fills a member's disk.
+    FillDisk = "sick: disk full", 10;
+    /// A member's peer port swallows all calls, while its own calls arrive.
+    SwallowCalls = "sick: peer port swallows all", 10;
+    /// Bits flip in the log of a member that was killed.
+    DamageLog = "sick: log damaged", 10;
+}
+
+impl Kind {
+    /// The steps that make a member sick. Only the lab takes them, because a disk of its own needs root.
+    pub const SICKNESSES: [Self; 4] =
+        [Self::FreezeDisk, Self::FillDisk, Self::SwallowCalls, Self::DamageLog];
+
+    /// All other steps.
+    #[must_use]
+    pub fn without_sicknesses() -> Vec<Self> {
+        Self::ALL.iter().copied().filter(|kind| !Self::SICKNESSES.contains(kind)).collect()
+    }
 }
 
 /// One step.
@@ -179,7 +199,7 @@ mod tests {
     use super::*;
 
     fn steps(seed: u64, count: u64) -> Vec<Step> {
-        let mut plan = Plan::new(seed, Kind::ALL.to_vec());
+        let mut plan = Plan::new(seed, Kind::without_sicknesses());
         let mut members = SIZES[0];
         let mut next = || {
             let step = plan.next(members);
@@ -199,8 +219,8 @@ mod tests {
     fn a_short_test_takes_every_kind_of_step() {
         let drawn: Vec<Step> =
             SHORT_SEEDS.iter().flat_map(|seed| steps(*seed, SHORT_STEPS)).collect();
-        let missing: Vec<_> =
-            Kind::ALL.iter().filter(|kind| drawn.iter().all(|step| step.kind != **kind)).collect();
+        let mut missing = Kind::without_sicknesses();
+        missing.retain(|kind| drawn.iter().all(|step| step.kind != *kind));
         assert!(missing.is_empty(), "{missing:?}");
     }
 

@@ -11,7 +11,7 @@ use super::site::Ended;
 /// Notes about differences of a real etcd.
 const ETCDS_OWN: &str = "\
 A real etcd takes the same steps, except that it has no `kvctl member replace` (a member is added, then one removed), \
-cannot raise revisions when it restores, and that its old members are not started again after `--force-new-cluster`: \
+replaces a member whose log is damaged, cannot raise revisions when it restores, and that its old members are not started again after `--force-new-cluster`: \
 two clusters would come of it.
 ";
 

@@ -31,16 +31,18 @@ pub struct Orders {
     pub seed: u64,
     /// Number of steps.
     pub steps: u64,
-    /// Only kinds with one of these texts in their names, if there are any.
-    pub only: Vec<String>,
+    /// The kinds of steps that are drawn.
+    pub kinds: Vec<Kind>,
 }
 
 impl Orders {
-    /// Orders for this many steps, of the kinds that `KVD_ONLY` names; `;` separates several names.
-    pub fn new(seed: u64, steps: u64) -> Self {
-        let only = settings::only().unwrap_or_default();
-        let only = only.split(';').filter(|text| !text.is_empty()).map(str::to_owned).collect();
-        Self { seed, steps, only }
+    /// Orders for this many steps of these kinds. `KVD_ONLY` narrows them by parts of their names, separated by `;`.
+    pub fn new(seed: u64, steps: u64, mut kinds: Vec<Kind>) -> Self {
+        if let Some(only) = settings::only() {
+            let only = || only.split(';').filter(|text| !text.is_empty());
+            kinds.retain(|kind| only().any(|text| kind.name().contains(text)));
+        }
+        Self { seed, steps, kinds }
     }
 }
 
@@ -61,12 +63,9 @@ fn take_all(
     said: &mut String,
 ) -> anyhow::Result<()> {
     let seed = orders.seed;
-    let mut kinds = Kind::ALL.to_vec();
-    let is_meant = |kind: &Kind| orders.only.iter().any(|text| kind.name().contains(text));
-    kinds.retain(|kind| orders.only.is_empty() || is_meant(kind));
-    ensure!(!kinds.is_empty(), "no step is called so: {:?}", orders.only);
+    ensure!(!orders.kinds.is_empty(), "no step of this test is called so: {:?}", settings::only());
     let mut site = Site::start(program).context("at the beginning")?;
-    let mut plan = Plan::new(seed, kinds);
+    let mut plan = Plan::new(seed, orders.kinds.clone());
     for number in 1..=orders.steps {
         let step = plan.next(site.seats.len());
         let (begun, members) = (Instant::now(), site.seats.len());

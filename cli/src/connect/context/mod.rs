@@ -18,7 +18,7 @@ pub(crate) use self::kubernetes::kubernetes;
 use crate::failure::Failure;
 
 /// The settings that a context can have: the global flags for the connection.
-pub(crate) const SETTINGS: [&str; 16] = [
+pub(crate) const SETTINGS: [&str; 18] = [
     "endpoints",
     "cacert",
     "cert",
@@ -30,6 +30,8 @@ pub(crate) const SETTINGS: [&str; 16] = [
     "command-timeout",
     "keepalive-time",
     "keepalive-timeout",
+    "max-request-bytes",
+    "max-recv-bytes",
     "insecure-skip-tls-verify",
     "insecure-transport",
     "discovery-srv",

@@ -44,7 +44,7 @@ pub(crate) struct Generate {
 }
 
 impl Run for Generate {
-    const NEEDS: Needs = Needs::Nothing;
+    const NEEDS: Needs = Needs::Files;
     const DRY_RUN: DryRun<Self> = DryRun::Refused;
 
     async fn run(self, _: &Global) -> Result<Outcome, Failure> {
@@ -64,6 +64,8 @@ impl Run for Generate {
             fs::write(&path, content).map_err(|error| failed(&path, &error))?;
             written.push_str(&format!("{}\n", path.display()));
         }
-        Ok(Outcome { stderr: cluster.weak_points(), ..Outcome::printed(written) })
+        let mut warnings = cluster.weak_points();
+        warnings.extend(values::tag_warning(&cluster, self.topology));
+        Ok(Outcome { stderr: warnings, ..Outcome::printed(written) })
     }
 }

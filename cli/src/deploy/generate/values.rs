@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use clap::ValueEnum;
 use kvd_client::proto::proxy::{CLIENT_NAME, MEMBER_PATH, NOT_SENT, SCHEME};
-use kvd_config::Topology;
+use kvd_config::{ETCD_VERSION, Topology};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -145,15 +145,37 @@ fn apiserver(cluster: &Description, topology: Topology) -> Value {
     })
 }
 
+/// The image's name and its tag for kubeadm. The default tag begins with the version of etcd that kvd reports, because
+/// kubeadm chooses etcd's flags by the tag, and skips an upgrade to a lower version.
+fn image_and_tag(cluster: &Description) -> (&str, String) {
+    const OWN: &str = env!("CARGO_PKG_VERSION");
+    let (image, tag) = match cluster.image.rsplit_once(':') {
+        // A colon before a slash belongs to the registry's port.
+        Some((image, tag)) if !tag.contains('/') => (image, tag),
+        _ => (cluster.image.as_str(), OWN),
+    };
+    (image, if tag == OWN { format!("{ETCD_VERSION}-kvd.{OWN}") } else { tag.to_owned() })
+}
+
+/// Warns of a tag that `kubeadm init` accepts and `kubeadm upgrade` does not.
+pub(super) fn tag_warning(cluster: &Description, topology: Topology) -> Option<String> {
+    let (_, tag) = image_and_tag(cluster);
+    (topology == Topology::Stacked && !is_semantic(&tag)).then(|| {
+        format!("kubeadm-local.yaml: `kubeadm upgrade` will fail, because the image's tag {tag:?} is no semantic version")
+    })
+}
+
+/// Whether a tag begins with three numbers, as `v1.2.3` and `1.2.3-4` do.
+fn is_semantic(tag: &str) -> bool {
+    let numbers = tag.strip_prefix('v').unwrap_or(tag).split(['-', '_']).next().unwrap_or_default();
+    let is_number = |text: &str| text.parse::<u64>().is_ok_and(|it| it.to_string() == text);
+    numbers.split('.').count() == 3 && numbers.split('.').all(is_number)
+}
+
 impl Kubeadm {
-    /// kubeadm takes the image from `<repository>/etcd:<tag>`, and upgrades a cluster only if the tag is a semantic
-    /// version.
+    /// kubeadm takes the image from `<repository>/etcd:<tag>`.
     fn values(self, cluster: &Description) -> Value {
-        let (image, tag) = match cluster.image.rsplit_once(':') {
-            // A colon before a slash belongs to the registry's port.
-            Some((image, tag)) if !tag.contains('/') => (image, tag),
-            _ => (cluster.image.as_str(), env!("CARGO_PKG_VERSION")),
-        };
+        let (image, tag) = image_and_tag(cluster);
         json!({
             "version": self,
             "image_repository": image.rsplit_once('/').map_or("localhost", |(repository, _)| repository),

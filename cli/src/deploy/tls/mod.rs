@@ -11,6 +11,7 @@ use kvd_tls::issue::Order;
 use self::vault::Vault;
 use super::description::{API_SERVERS, Description, GATEWAY, HELP, Member, Mode, PEER_NAME};
 use crate::command::{DryRun, Needs, Run};
+use crate::compat::name::Name;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Outcome;
@@ -83,6 +84,10 @@ struct Revoke {
 impl Run for Tls {
     const NEEDS: Needs = Needs::Nothing;
     const DRY_RUN: DryRun<Self> = DryRun::Refused;
+
+    fn needs(&self, _: Name) -> Needs {
+        if matches!(self.action, Action::Inspect(_)) { Self::NEEDS } else { Needs::Files }
+    }
 
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         if global.member.is_some() && !matches!(self.action, Action::Inspect(_)) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use kvd_client::Client;
 
-use super::{Finding, advice, clusters, problem};
+use super::{Finding, advice, clusters, problem, quotas};
 use crate::connect::diagnosis;
 use crate::failure::Failure;
 use crate::global::Global;
@@ -37,9 +37,13 @@ pub(super) async fn examine(global: &Global) -> Result<Vec<Finding>, Failure> {
     let client = global.client()?.with_timeout(global.options.request_timeout.min(PATIENCE));
     let endpoints = view.rows.iter().map(|row| &row.endpoint).chain(&global.options.endpoints);
     let clusters = clusters::examine(&client, endpoints.map(String::as_str).collect());
-    let (clusters, times, refused) =
-        tokio::join!(clusters, times(&client, &view), refused(global, &view));
-    Ok([clusters, findings(&view, &refused), clocks(&times)].concat())
+    let (clusters, quotas, times, refused) = tokio::join!(
+        clusters,
+        quotas::examine(&client),
+        times(&client, &view),
+        refused(global, &view)
+    );
+    Ok([clusters, findings(&view, &refused), quotas, clocks(&times)].concat())
 }
 
 /// The endpoints of the members that do not answer because a certificate is refused.
@@ -58,12 +62,18 @@ fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
     if view.leader.is_none() && view.has_answer() {
         findings.push(problem(
             "no member leads, so writes wait".to_owned(),
-            "start the members that do not answer, or check the network between them",
+            match view.rows.iter().all(|row| row.state.is_ok()) {
+                true => "check the members' disks, and the network between them; a quorum of them must be healthy",
+                false => "start the members that do not answer, or check the network between them",
+            },
         ));
     }
-    findings.extend(view.rows.iter().filter_map(|row| silent(row, refused)));
+    let unexplained = || view.rows.iter().filter(|row| !super::leadership::explains(view, row));
+    findings.extend(unexplained().filter_map(|row| silent(row, refused)));
+    findings.extend(super::leadership::findings(view));
     findings.extend(alarms(view));
     findings.extend(peer_ports(view));
+    findings.extend(weak_certificates(view));
     // Without a leader, what members say about the rest is out of date.
     if view.leader.is_some() {
         findings.extend(number(view));
@@ -71,7 +81,7 @@ fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
         findings.extend(versions(view));
         findings.extend(distant(view));
         findings.extend(super::backups::findings(view));
-        let answers = view.rows.iter().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
+        let answers = unexplained().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
         findings.extend(answers.flat_map(|(row, state)| of_member(&name(row), state)));
     }
     // The sort keeps the order of equals.
@@ -85,7 +95,9 @@ fn silent(row: &Row, refused: &[&str]) -> Option<Finding> {
         true => {
             "`kvctl tls inspect` with its address shows its certificate; `kvctl tls rotate --only` with its name makes a new one"
         }
-        false => "start it; if its host is lost, run `kvctl member replace` on a new one",
+        false => {
+            "start it; if it runs, its log and /readyz say why it waits; if its host is lost, run `kvctl member replace` on a new one"
+        }
     };
     Some(problem(format!("{} does not answer: {reason}", name(row)), remedy))
 }
@@ -139,6 +151,19 @@ fn peer_ports(view: &View) -> impl Iterator<Item = Finding> {
         )
     });
     open.into_iter().chain(shared)
+}
+
+/// Certificates that members accept with a warning. Each is named once, however many members see it.
+fn weak_certificates(view: &View) -> impl Iterator<Item = Finding> {
+    let states = view.rows.iter().flat_map(|row| &row.state);
+    let all: BTreeSet<_> = states.flat_map(|state| &state.weak_certificates).collect();
+    all.into_iter().map(|(owner, fault)| {
+        let [owner, fault] = [owner, fault].map(|text| terminal::key(text.as_bytes()));
+        advice(
+            format!("the certificate of {owner} {fault}"),
+            "issue it again; members take new files without a restart, and forget a client's certificate after a day",
+        )
+    })
 }
 
 /// Whether the number of voters suits the failures that it should survive.
@@ -285,7 +310,7 @@ fn of_member(name: &str, state: &State) -> Vec<Finding> {
 mod tests {
     use super::super::text;
     use super::*;
-    use crate::survey::{Alarm, Rates};
+    use crate::survey::{Alarm, Leadership, Rates};
 
     fn state() -> State {
         State {
@@ -300,10 +325,12 @@ mod tests {
             started: None,
             sync_seconds: Some(0.001),
             certificate_seconds: None,
+            weak_certificates: Vec::new(),
             peer_check: None,
             disk_is_nearly_full: false,
             backups: None,
             round_trips: Vec::new(),
+            leadership: Leadership::default(),
             errors: Vec::new(),
         }
     }
@@ -336,6 +363,24 @@ mod tests {
         let expected = [
             "m3 does not answer: connection refused",
             "2 of 3 members answer: one more failure stops all writes",
+        ];
+        assert_eq!(found(&view), expected);
+    }
+
+    #[test]
+    fn a_sick_member_and_the_reason_of_a_handover_are_named_once() {
+        let mut view = healthy();
+        for (row, age) in view.rows.iter_mut().zip(["4000", "12.2", "12.4"]) {
+            let metrics = format!(
+                "kvd_member_sick{{member=\"3\",cause=\"unreachable\"}} 1\n\
+                 kvd_leadership_handover_age_seconds{{member=\"3\",reason=\"disk_full\"}} {age}\n"
+            );
+            let errors = (row.id == 3).then(|| "no leader".to_owned()).into_iter().collect();
+            row.state = Ok(State { leadership: Leadership::parse(&metrics), errors, ..state() });
+        }
+        let expected = [
+            "m3 is sick: other members cannot call it, although its own calls arrive",
+            "leadership left m3 12 s ago: its disk is full or nearly full",
         ];
         assert_eq!(found(&view), expected);
     }

@@ -40,7 +40,7 @@ async fn whole(stream: &mut RangeStream) -> Result<RangeResponse, Error> {
     Ok(whole)
 }
 
-/// Servers before etcd 3.7 do not have this call, and no server has it for every kind of range.
+/// Servers before etcd 3.7 do not have this call, and no server has it with bounds on revisions.
 fn explained(called: Name, error: Error) -> Failure {
     let is_missing = matches!(error, Error::Refused { code: Code::Unimplemented, .. });
     let mut failure = Failure::from(error);

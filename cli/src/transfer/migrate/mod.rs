@@ -36,6 +36,8 @@ use kvd_client::{Discovery, Options};
 use self::side::Side;
 use self::storage::Storage;
 use crate::command::{DryRun, Needs, Run, no_dry_run};
+use crate::compat::name::Name;
+use crate::connect::address;
 use crate::connect::encryption::{Encryption, EncryptionArgs};
 use crate::failure::Failure;
 use crate::global::{Global, credentials};
@@ -123,8 +125,12 @@ impl Run for Migrate {
     const NEEDS: Needs = Needs::Nothing;
     const DRY_RUN: DryRun<Self> = DryRun::Own(|it, global| Box::pin(it.preview(global)));
 
+    fn needs(&self, _: Name) -> Needs {
+        if self.command.is_some() { Self::NEEDS } else { Needs::Files }
+    }
+
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
-        let Some(command) = self.command else { return self.storage.run(global.called) };
+        let Some(command) = self.command else { return self.storage.run(global.called).await };
         let old = Side::new(global.called, "old", global.options.clone())?;
         match command {
             MigrateCommand::Save { file } => save::run(&old, &file).await,
@@ -166,10 +172,8 @@ impl Target {
         let Some(endpoints) = self.to else {
             return Err(Failure::bad_args("--to is missing: the addresses of the new cluster"));
         };
-        let endpoints: Vec<String> =
-            endpoints.split(',').map(|endpoint| endpoint.trim().to_owned()).collect();
         let mut options = global.options.clone();
-        options.endpoints = endpoints;
+        options.endpoints = address::list(&endpoints).map(str::to_owned).collect();
         // Given addresses are the only ones.
         options.discovery = Discovery::Fixed;
         if self.to_cacert.is_some() || self.to_cert.is_some() {

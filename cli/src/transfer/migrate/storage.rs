@@ -2,19 +2,25 @@
 //! codes of `etcdutl migrate`.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use kvd_etcd_files::{EtcdDatabase, StorageVersion};
+use kvd_etcd_files::{EtcdDatabase, FileError, StorageVersion};
+use tokio::time::{Instant, sleep};
 
 use crate::compat::name::Name;
 use crate::failure::Failure;
+use crate::global::bounded;
 use crate::output::Outcome;
 use crate::system::is_of_kvd;
 use crate::transfer::snapshot::unreadable;
 
 /// The latest version whose storage format is known. It is that of etcd 3.6.
 const LATEST: StorageVersion = StorageVersion { major: 3, minor: 7 };
+
+/// Interval between attempts to lock the database.
+const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The data directory, and the version that it shall have.
 #[derive(Args)]
@@ -29,10 +35,13 @@ pub(super) struct Storage {
     /// Write the version even if kvctl does not know its storage format
     #[arg(long)]
     force: bool,
+    /// Wait so long for an etcd that still uses the data directory; 0 waits for ever [default: do not wait]
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<String>,
 }
 
 impl Storage {
-    pub(super) fn run(self, called: Name) -> Result<Outcome, Failure> {
+    pub(super) async fn run(self, called: Name) -> Result<Outcome, Failure> {
         let (Some(data_dir), Some(target)) = (&self.data_dir, &self.target_version) else {
             let flags = [
                 ("\"data-dir\"", self.data_dir.is_none()),
@@ -44,13 +53,14 @@ impl Storage {
             return Err(Failure::error(format!("required flag(s) {missing} not set")));
         };
         let target = version(target).map_err(|error| Failure::bad_args(format!("{error:#}")))?;
+        let timeout = self.timeout.as_deref().map(bounded).transpose()?;
         let mut outcome = Outcome::printed("");
         if is_of_kvd(data_dir) {
             let line = "nothing to migrate: a data directory of kvd has no storage version of etcd";
             outcome.stderr.push(line.to_owned());
             return Ok(outcome);
         }
-        outcome.stderr = migrate(called, data_dir, target, self.force)?;
+        outcome.stderr = migrate(called, data_dir, target, self.force, timeout).await?;
         Ok(outcome)
     }
 }
@@ -72,15 +82,28 @@ fn version(text: &str) -> anyhow::Result<StorageVersion> {
     Ok(version)
 }
 
+/// Opens the database. With a timeout, waits for an etcd to release it.
+async fn open(data_dir: &Path, timeout: Option<Duration>) -> Result<EtcdDatabase, FileError> {
+    let begun = Instant::now();
+    loop {
+        let waits = timeout.is_some_and(|timeout| timeout.is_zero() || begun.elapsed() < timeout);
+        match EtcdDatabase::open(data_dir) {
+            Err(FileError::InUse) if waits => sleep(LOCK_INTERVAL).await,
+            opened => return opened,
+        }
+    }
+}
+
 /// Returns lines for stderr, where etcdutl logs.
-fn migrate(
+async fn migrate(
     called: Name,
     data_dir: &Path,
     target: StorageVersion,
     force: bool,
+    timeout: Option<Duration>,
 ) -> Result<Vec<String>, Failure> {
     let failed = |error| unreadable(called, &data_dir.join("member/snap/db"), &error);
-    let database = EtcdDatabase::open(data_dir).map_err(failed)?;
+    let database = open(data_dir, timeout).await.map_err(failed)?;
     let current = database.version().map_err(failed)?;
     let current = current.ok_or_else(|| Failure {
         detail: Some("an etcd older than 3.5 wrote it: start etcd 3.5 with it first".to_owned()),

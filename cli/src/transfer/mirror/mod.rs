@@ -18,6 +18,7 @@ use kvd_client::{Client, Discovery, Options};
 use self::copier::Copier;
 use self::keys::Mapping;
 use crate::command::{DryRun, Needs, Run};
+use crate::connect::address;
 use crate::connect::encryption::{Encryption, EncryptionArgs};
 use crate::failure::Failure;
 use crate::global::{Global, credentials};
@@ -49,9 +50,9 @@ pub(crate) struct MakeMirror {
     /// Copy only changes from this revision on, and no keys as they are now
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     rev: i64,
-    /// Maximum number of operations in a transaction; the destination's --max-txn-ops limits it
+    /// Maximum number of operations in a transaction, or 0 for no maximum; the destination's --max-txn-ops limits it
     #[arg(long, default_value_t = 128)]
-    max_txn_ops: u32,
+    max_txn_ops: u64,
     /// Prefix of the copies, instead of --prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     dest_prefix: String,
@@ -104,9 +105,6 @@ impl Run for MakeMirror {
                 "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
             ));
         }
-        if self.max_txn_ops == 0 {
-            return Err(Failure::bad_args("--max-txn-ops must be at least 1"));
-        }
         let to = match self.dest_prefix {
             _ if self.no_dest_prefix => String::new(),
             to if to.is_empty() => self.prefix.clone(),
@@ -114,7 +112,8 @@ impl Run for MakeMirror {
         };
         let mapping = Mapping::new(self.prefix, to);
         let destination = self.destination.client(global, endpoints)?;
-        let ops_max = usize::try_from(self.max_txn_ops).unwrap_or(usize::MAX);
+        let ops_max = usize::try_from(self.max_txn_ops).ok().filter(|ops| *ops > 0);
+        let ops_max = ops_max.unwrap_or(usize::MAX);
         let copier = Copier::new(
             global.called,
             global.client()?,
@@ -140,11 +139,13 @@ impl Destination {
             (name == "INSECURE_TRANSPORT").then(|| is_insecure.clone())
         })?;
         let source = &global.options;
-        let mut options = Options::new(endpoints.split(',').map(str::trim));
+        let mut options = Options::new(address::list(endpoints));
         options.connect_timeout = source.connect_timeout;
         options.request_timeout = source.request_timeout;
         options.keep_alive_interval = source.keep_alive_interval;
         options.keep_alive_timeout = source.keep_alive_timeout;
+        options.request_bytes_max = source.request_bytes_max;
+        options.response_bytes_max = source.response_bytes_max;
         options.discovery = Discovery::Fixed;
         let given = |flag: Option<String>| flag.filter(|value| !value.is_empty());
         options.credentials = credentials(given(self.dest_user), given(self.dest_password), None)?;

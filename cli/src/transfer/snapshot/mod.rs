@@ -83,6 +83,14 @@ impl Run for Snapshot {
     const NEEDS: Needs = Needs::Nothing;
     const DRY_RUN: DryRun<Self> = DryRun::Refused;
 
+    fn needs(&self, _: Name) -> Needs {
+        if matches!(self.command, SnapshotCommand::Save { .. }) {
+            Self::NEEDS
+        } else {
+            Needs::Files
+        }
+    }
+
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         match self.command {
             SnapshotCommand::Save { arguments } => match arguments.as_slice() {

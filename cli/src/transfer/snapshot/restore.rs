@@ -48,13 +48,16 @@ pub(super) struct Restore {
     skip_hash_check: bool,
     /// Number of revisions to skip [default: 1000000000]
     #[arg(long, value_name = "REVISIONS")]
-    bump_revision: Option<u32>,
+    bump_revision: Option<u64>,
     /// Mark all earlier history as compacted [default: true if revisions are skipped]
     #[arg(
         long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true", hide_possible_values = true
     )]
     mark_compacted: Option<bool>,
+    /// No effect, because kvd maps no database into memory
+    #[arg(long = "initial-memory-map-size", value_name = "BYTES")]
+    _initial_memory_map_size: Option<u64>,
 }
 
 impl Restore {
@@ -133,7 +136,9 @@ impl Restore {
             true => 0,
             false => REVISIONS_SKIPPED,
         };
-        let skipped = self.bump_revision.map_or(unless_given, i64::from);
+        // The restore refuses a revision that is too high.
+        let given = self.bump_revision.map(|given| i64::try_from(given).unwrap_or(i64::MAX));
+        let skipped = given.unwrap_or(unless_given);
         let compacts = self.mark_compacted.unwrap_or(skipped > 0 && !is_etcds);
         if compacts != (skipped > 0) {
             return Err(Failure::bad_args("--mark-compacted required if --revision-bump > 0"));

@@ -12,7 +12,6 @@ mod wire;
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
@@ -23,7 +22,7 @@ use tempfile::TempDir;
 
 pub(crate) use self::closed::Closed;
 use self::mask::{after, mask, without_blanks};
-use crate::support::{KVCTL, RECORD, Single, bare, patient, recorded, recording_path};
+use crate::support::{KVCTL, RECORD, Single, bare, link, patient, recorded, recording_path};
 
 /// One invocation: its arguments, separated by blanks (`''` is an empty one, `$LEASE` the last granted lease, `_`
 /// inside an argument stands for a blank), and its stdin.
@@ -388,10 +387,7 @@ impl Tools {
     /// kvctl under etcd's names.
     fn links() -> Result<(TempDir, Self)> {
         let folder = TempDir::new()?;
-        let link = |name: &str| {
-            let link = folder.path().join(name);
-            symlink(KVCTL, &link).map(|()| link)
-        };
+        let link = |name| link(folder.path(), name);
         let tools = Self { etcdctl: link("etcdctl")?, etcdutl: link("etcdutl")? };
         Ok((folder, tools))
     }

@@ -176,11 +176,6 @@ pub(super) fn differs(case: &Case, release: &str) -> bool {
     // The reason, the releases, and the beginnings of the cases' arguments.
     const REASONS: &[(&str, &[&str], &[&str])] = &[
         (
-            "kvd's snapshots name no storage version",
-            &["3.6", "3.7"],
-            &["etcdutl snapshot status $FILE"],
-        ),
-        (
             "3.6 forgets that a changed member is a learner, and looks for a removed one too late",
             &["3.6"],
             &["member update $MEMBER --peer-urls=http://127.0.0.1:6 -w json", "member remove 1234"],
@@ -195,7 +190,7 @@ pub(super) fn differs(case: &Case, release: &str) -> bool {
             &["3.7"],
             &["--endpoints=127.0.0.1:1 --command-timeout=300ms endpoint hashkv -w table"],
         ),
-        ("kvctl has the API of 3.6", &["3.7"], &["version", "etcdutl version"]),
+        ("kvctl has the API of 3.6", &["3.7"], &["version", "etcdutl v"]),
     ];
     REASONS.iter().any(|(_, releases, cases)| {
         releases.contains(&release) && cases.iter().any(|begin| case.0.starts_with(begin))

@@ -18,7 +18,8 @@ use crate::plan::{Moment, PRECISION, Route, shown};
 use crate::repository::ReadError;
 
 /// Commands that members propose whenever they start or lead. They change nothing that a client wrote.
-const UPKEEP: [&str; 3] = ["ClusterMemberAttrSet", "ClusterVersionSet", "LeaseCheckpoint"];
+const UPKEEP: [&str; 4] =
+    ["ClusterMemberAttrSet", "ClusterVersionSet", "Dictionary", "LeaseCheckpoint"];
 
 /// See [`crate::plan::Recorded::hashes`].
 pub(super) type Hashes = BTreeMap<Index, Vec<(u64, String)>>;

@@ -349,6 +349,12 @@ pub(crate) const SERVED: &[Flag] = &[
         "false",
         "Lead only while no other voter can: for a third voter on a small host, which lets one of two servers fail.",
     ),
+    own(
+        "compress-values",
+        Kind::Bool,
+        "true",
+        "Compress values of 2 KiB or more, once all members support it. Earlier releases cannot open the data directory then.",
+    ),
     served("max-learners", Kind::Int, "1", "Maximum number of learners."),
     served(
         "strict-reconfig-check",
@@ -402,7 +408,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "feature-gates",
         Kind::Text,
         "",
-        "etcd's feature gates as `Name=true,…`; accepted if kvd always does what they enable.",
+        "etcd's feature gates as `Name=true,…`; `SetMemberLocalAddr` calls peers from the advertised address; kvd always does what the others enable.",
     ),
     served("logger", Kind::Text, "zap", "Only `zap`, for structured logs."),
     served(

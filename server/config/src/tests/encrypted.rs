@@ -84,6 +84,9 @@ fn a_member_makes_its_own_certificate() {
     assert!(invalid(&format!("{line} --self-signed-cert-validity 0")).contains("from 1 on"));
     let peers = config(&format!("{PEERS} --peer-auto-tls")).peer_tls;
     assert!(peers.connects.unwrap().skips_verification);
+    let refusal = invalid(&format!("{PEERS} --peer-auto-tls --peer-client-cert-auth"));
+    assert!(refusal.starts_with("--peer-auto-tls with --peer-client-cert-auth"), "{refusal}");
+    config("--peer-auto-tls --peer-client-cert-auth");
     let given = config(&format!("{line} --cert-file c --key-file k"));
     assert!(given.client_tls.self_signed.is_none());
     assert_eq!(given.warnings.len(), 1);

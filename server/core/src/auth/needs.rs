@@ -44,6 +44,8 @@ pub fn of_command(command: &Command, keys_of: KeysOf<'_>) -> Vec<Need> {
         Command::Compact(_)
         | Command::Alarm(_)
         | Command::Auth(_)
+        | Command::Quota(_)
+        | Command::Dictionary(_)
         | Command::Downgrade(_)
         | Command::LeaseExpire(_)
         | Command::LeaseRenew(_)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Need, Permission, PermissionKind};
-use crate::range::{KeyRange, key_after};
+use crate::range::{End, KeyRange};
 
 /// The ranges that some permissions permit together.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -21,13 +21,6 @@ struct Ranges(Vec<Interval>);
 struct Interval {
     start: Bytes,
     end: End,
-}
-
-/// The first key after a range; a range without end comes after all others.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
-    At(Bytes),
-    Open,
 }
 
 impl Rights {
@@ -91,21 +84,12 @@ impl Ranges {
     /// The end of the range that contains this key.
     fn end_after(&self, key: &[u8]) -> Option<&End> {
         let after = self.0.partition_point(|interval| interval.start <= key);
-        match &self.0[after.checked_sub(1)?].end {
-            End::At(end) if *end <= key => None,
-            end => Some(end),
-        }
+        Some(&self.0[after.checked_sub(1)?].end).filter(|end| end.is_after(key))
     }
 }
 
 impl Interval {
-    /// An empty range counts as its first key, as it does in a request.
     fn of(range: &KeyRange) -> Self {
-        let end = match range {
-            KeyRange::From(_) => End::Open,
-            KeyRange::Between { end, .. } if !range.is_empty() => End::At(end.clone()),
-            KeyRange::Key(_) | KeyRange::Between { .. } => End::At(key_after(range.start())),
-        };
-        Self { start: range.start().clone(), end }
+        Self { start: range.start().clone(), end: End::of(range) }
     }
 }

@@ -126,6 +126,7 @@ fn every_part_of_a_command_counts() {
         prev_kv,
         ignore_value: false,
         ignore_lease: false,
+        compressed: None,
     };
     let writer = with(&[permission(PermissionKind::Write, "w", "")]);
     let may = |command: &Command| {

@@ -5,11 +5,20 @@
 
 use bytes::Bytes;
 
-use super::proposal::{TRACED, VERSION, command_number};
+use super::proposal::{COMPRESSED, TRACED, VERSION, command_number};
 use crate::checkpoint::Table;
 
 /// The highest number of a command in the first format.
 const FIRST_COMMANDS: u8 = 14;
+
+/// The highest number of a command in the second format.
+const SECOND_COMMANDS: u8 = 15;
+
+/// The highest number of a command in the third format.
+const THIRD_COMMANDS: u8 = 16;
+
+/// The version of a block with a compressed value.
+pub(crate) const COMPRESSED_BLOCK: u8 = 2;
 
 /// The format of a data directory. The numbers are on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,16 +27,22 @@ pub enum Format {
     First = 1,
     /// Adds users and roles, and entries that carry a limit on their work or the revision of a token.
     Second = 2,
+    /// Adds quotas of prefixes and users.
+    Third = 3,
+    /// Adds compressed values and their dictionaries.
+    Fourth = 4,
 }
 
 impl Format {
     /// The newest format that this program reads.
-    pub const NEWEST: Self = Self::Second;
+    pub const NEWEST: Self = Self::Fourth;
 
     /// The format with this number.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
-        [Self::First, Self::Second].into_iter().find(|format| *format as u32 == number)
+        [Self::First, Self::Second, Self::Third, Self::Fourth]
+            .into_iter()
+            .find(|format| *format as u32 == number)
     }
 
     /// The oldest format that has this encoded proposal.
@@ -35,8 +50,16 @@ impl Format {
     pub fn of_proposal(proposal: &Bytes) -> Self {
         match (proposal.first(), command_number(proposal)) {
             (Some(&(VERSION | TRACED)), Some(..=FIRST_COMMANDS)) => Self::First,
-            _ => Self::Second,
+            (Some(..COMPRESSED), Some(..=SECOND_COMMANDS)) => Self::Second,
+            (Some(..COMPRESSED), Some(..=THIRD_COMMANDS)) => Self::Third,
+            _ => Self::Fourth,
         }
+    }
+
+    /// The oldest format that has this encoded block.
+    #[must_use]
+    pub fn of_block(block: &[u8]) -> Self {
+        if block.first() < Some(&COMPRESSED_BLOCK) { Self::First } else { Self::Fourth }
     }
 
     /// The oldest format that has the rows of this table.
@@ -52,6 +75,8 @@ impl Format {
             | Table::Session
             | Table::Answer => Self::First,
             Table::Auth => Self::Second,
+            Table::Quota | Table::Writer => Self::Third,
+            Table::Dictionary | Table::Retired => Self::Fourth,
         }
     }
 }
@@ -61,10 +86,11 @@ mod tests {
     use super::*;
     use crate::auth::AuthChange;
     use crate::codec::encode_proposal;
-    use crate::command::{Command, Proposal, Trace};
+    use crate::command::{Command, Proposal, QuotaChange, Scope, Trace};
 
     #[test]
-    fn only_new_kinds_of_proposals_need_the_second_format() {
+    fn only_new_kinds_of_proposals_need_a_newer_format() {
+        let remove = QuotaChange::Remove(Scope::Prefix(Bytes::new()));
         let old = || Proposal::internal(Command::Downgrade(None));
         for (proposal, format) in [
             (old(), Format::First),
@@ -72,6 +98,7 @@ mod tests {
             (Proposal { work_max: Some(1), ..old() }, Format::Second),
             (Proposal { password_at: Some(1), ..old() }, Format::Second),
             (Proposal::internal(Command::Auth(AuthChange::Disable)), Format::Second),
+            (Proposal::internal(Command::Quota(remove)), Format::Third),
         ] {
             assert_eq!(Format::of_proposal(&encode_proposal(&proposal)), format, "{proposal:?}");
         }

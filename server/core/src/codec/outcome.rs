@@ -10,7 +10,7 @@ use super::proposal::{alarm_kind, alarm_number};
 use super::wire::{Reader, Writer};
 use crate::auth::AuthError;
 use crate::event::KeyValue;
-use crate::ids::{LeaseId, MemberId, Revision};
+use crate::ids::{LeaseId, MemberId, QuotaId, Revision};
 use crate::limits::TXN_DEPTH_MAX;
 use crate::outcome::{
     Applied, DeleteAnswer, OpAnswer, PutAnswer, RangeAnswer, Rejection, Response, TxnAnswer,
@@ -20,7 +20,7 @@ use crate::outcome::{
 const VERSION: u8 = 1;
 
 /// Every refusal; its index is its number, so only append new ones.
-const REJECTIONS: [Rejection; 42] = [
+const REJECTIONS: [Rejection; 46] = [
     Rejection::EmptyKey,
     Rejection::KeyNotFound,
     Rejection::ValueProvided,
@@ -63,10 +63,17 @@ const REJECTIONS: [Rejection; 42] = [
     Rejection::Auth(AuthError::RootUserMissing),
     Rejection::Auth(AuthError::RootRoleMissing),
     Rejection::TooMuchWork,
+    Rejection::QuotaFull(QuotaId(0)),
+    Rejection::QuotaNotFound,
+    Rejection::TooManyQuotas,
+    Rejection::NotDecompressed,
 ];
 
 /// Number of the refusal that contains a revision.
 const ANSWER_NOT_KEPT: u8 = 18;
+
+/// Number of the refusal that names a quota.
+const QUOTA_FULL: u8 = 42;
 
 /// Encodes the answer to an entry, without the changes.
 pub fn encode_outcome(applied: &Applied) -> Bytes {
@@ -79,8 +86,10 @@ pub fn encode_outcome(applied: &Applied) -> Bytes {
         Err(rejection) => {
             out.u8(0);
             out.u8(rejection_number(rejection));
-            if let Rejection::AnswerNotKept { revision } = rejection {
-                out.revision(*revision);
+            match rejection {
+                Rejection::AnswerNotKept { revision } => out.revision(*revision),
+                Rejection::QuotaFull(id) => out.u64(id.0.into()),
+                _ => {}
             }
         }
     }
@@ -147,6 +156,10 @@ fn rejection_number(rejection: &Rejection) -> u8 {
             AuthError::RootRoleMissing => 40,
         },
         Rejection::TooMuchWork => 41,
+        Rejection::QuotaFull(_) => QUOTA_FULL,
+        Rejection::QuotaNotFound => 43,
+        Rejection::TooManyQuotas => 44,
+        Rejection::NotDecompressed => 45,
     }
 }
 
@@ -154,6 +167,10 @@ fn read_rejection(input: &mut Reader) -> Result<Rejection, DecodeError> {
     let found = input.u8()?;
     if found == ANSWER_NOT_KEPT {
         return Ok(Rejection::AnswerNotKept { revision: input.revision()? });
+    }
+    if found == QUOTA_FULL {
+        let id = u16::try_from(input.u64()?).map_err(|_| DecodeError::Varint)?;
+        return Ok(Rejection::QuotaFull(QuotaId(id)));
     }
     let rejection = REJECTIONS.get(usize::from(found));
     rejection.cloned().ok_or(DecodeError::Tag { what: "rejection", found })

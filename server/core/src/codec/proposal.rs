@@ -4,6 +4,8 @@ use bytes::Bytes;
 
 use super::DecodeError;
 use super::auth::{read_change, write_change};
+use super::compressed::{read_dictionary_change, write_dictionary_change};
+use super::quota::{read_quota_change, write_quota_change};
 use super::txn::{read_delete, read_put, read_txn, write_delete, write_put, write_txn};
 use super::wire::{Reader, Writer};
 use crate::command::{
@@ -24,6 +26,9 @@ const BOUNDED: u8 = 3;
 /// Version of a proposal that starts with the revision of its token, an optional limit on work, and an optional trace.
 const LOGGED_IN: u8 = 4;
 
+/// Version of a proposal with compressed values. The revision of a token, the limit and the trace are all optional.
+pub(super) const COMPRESSED: u8 = 5;
+
 /// The fields in front of a proposal that depend on its version.
 #[derive(Default)]
 struct Head {
@@ -36,14 +41,20 @@ struct Head {
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
     const USUAL_BYTES: usize = 1 << 10;
     let version = match (proposal.password_at, proposal.work_max, proposal.trace) {
+        _ if proposal.command.compressed_bytes() > 0 => COMPRESSED,
         (Some(_), _, _) => LOGGED_IN,
         (None, Some(_), _) => BOUNDED,
         (None, None, Some(_)) => TRACED,
         (None, None, None) => VERSION,
     };
     let mut out = Writer::with_room(version, USUAL_BYTES);
+    if version >= COMPRESSED {
+        out.flag(proposal.password_at.is_some());
+    }
     if let Some(password_at) = proposal.password_at {
         out.u64(password_at);
+    }
+    if version >= LOGGED_IN {
         out.flag(proposal.work_max.is_some());
     }
     if let Some(work_max) = proposal.work_max {
@@ -73,10 +84,15 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
 
 /// Decodes a proposal; its keys and values are slices of the input.
 pub fn decode_proposal(input: Bytes) -> Result<Proposal, DecodeError> {
+    let is_compressed = input.first() == Some(&COMPRESSED);
     let (Head { password_at, work_max, trace }, mut input) = read_head(input)?;
     let (request_id, actor) = (input.option(read_request_id)?, input.option(read_actor)?);
     let command = read_command(&mut input)?;
     input.finish()?;
+    // The version alone decides the format of the data directory.
+    if is_compressed != (command.compressed_bytes() > 0) {
+        return Err(DecodeError::Contradiction("a proposal's version does not fit its values"));
+    }
     Ok(Proposal { trace, request_id, actor, work_max, password_at, command })
 }
 
@@ -105,6 +121,8 @@ pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
         13 => "ReserveSeat",
         14 => "DowngradeInfoSet",
         15 => "Auth",
+        16 => "Quota",
+        17 => "Dictionary",
         _ => return None,
     })
 }
@@ -119,10 +137,14 @@ pub(super) fn command_number(proposal: &Bytes) -> Option<u8> {
 
 /// Reads the version and the head, and returns a reader for the rest.
 fn read_head(input: Bytes) -> Result<(Head, Reader), DecodeError> {
-    let version =
-        input.first().copied().filter(|first| [TRACED, BOUNDED, LOGGED_IN].contains(first));
+    let version = input.first().copied().filter(|first| (TRACED..=COMPRESSED).contains(first));
     let mut input = Reader::versioned(input, version.unwrap_or(VERSION))?;
     let head = match version {
+        Some(COMPRESSED) => Head {
+            password_at: input.option(Reader::u64)?,
+            work_max: input.option(Reader::u64)?,
+            trace: input.option(read_trace)?,
+        },
         Some(LOGGED_IN) => Head {
             password_at: Some(input.u64()?),
             work_max: input.option(Reader::u64)?,
@@ -224,6 +246,14 @@ fn write_command(out: &mut Writer, command: &Command) {
             out.u8(15);
             write_change(out, change);
         }
+        Command::Quota(change) => {
+            out.u8(16);
+            write_quota_change(out, change);
+        }
+        Command::Dictionary(change) => {
+            out.u8(17);
+            write_dictionary_change(out, change);
+        }
     }
 }
 
@@ -260,6 +290,8 @@ fn read_command(input: &mut Reader) -> Result<Command, DecodeError> {
         13 => Command::ReserveSeat(MemberId(input.u64()?)),
         14 => Command::Downgrade(input.option(read_version)?),
         15 => Command::Auth(read_change(input)?),
+        16 => Command::Quota(read_quota_change(input)?),
+        17 => Command::Dictionary(read_dictionary_change(input)?),
         found => return Err(DecodeError::Tag { what: "command", found }),
     })
 }

@@ -1,6 +1,9 @@
 //! The encoding of commands that change keys, alone or within a transaction. Only append new numbers.
 
+use bytes::Bytes;
+
 use super::DecodeError;
+use super::compressed::{read_compressed, write_compressed};
 use super::query::{read_query, read_range, write_query, write_range};
 use super::wire::{Reader, Writer};
 use crate::command::{Compare, CompareOperator, CompareTarget, DeleteRange, Put, Txn, TxnOp};
@@ -10,28 +13,40 @@ use crate::limits::TXN_DEPTH_MAX;
 const PREV_KV: u8 = 1;
 const IGNORE_VALUE: u8 = 2;
 const IGNORE_LEASE: u8 = 4;
+const COMPRESSED: u8 = 8;
 
 pub(super) fn write_put(out: &mut Writer, put: &Put) {
     let flags = u8::from(put.prev_kv) * PREV_KV
         + u8::from(put.ignore_value) * IGNORE_VALUE
-        + u8::from(put.ignore_lease) * IGNORE_LEASE;
+        + u8::from(put.ignore_lease) * IGNORE_LEASE
+        + u8::from(put.compressed.is_some()) * COMPRESSED;
     out.u8(flags);
     out.bytes(&put.key);
-    out.bytes(&put.value);
+    match &put.compressed {
+        Some(compressed) => write_compressed(out, compressed),
+        None => out.bytes(&put.value),
+    }
     out.i64(put.lease.0);
 }
 
 pub(super) fn read_put(input: &mut Reader) -> Result<Put, DecodeError> {
     let flags = input.u8()?;
-    if flags & !(PREV_KV | IGNORE_VALUE | IGNORE_LEASE) != 0 {
+    let of_value = if flags & COMPRESSED == 0 { IGNORE_VALUE } else { COMPRESSED };
+    if flags & !(PREV_KV | IGNORE_LEASE | of_value) != 0 {
         return Err(DecodeError::Tag { what: "put flags", found: flags });
     }
+    let key = input.bytes()?;
+    let (value, compressed) = match flags & COMPRESSED {
+        0 => (input.bytes()?, None),
+        _ => (Bytes::new(), Some(Box::new(read_compressed(input)?))),
+    };
     Ok(Put {
         prev_kv: flags & PREV_KV != 0,
         ignore_value: flags & IGNORE_VALUE != 0,
         ignore_lease: flags & IGNORE_LEASE != 0,
-        key: input.bytes()?,
-        value: input.bytes()?,
+        key,
+        value,
+        compressed,
         lease: LeaseId(input.i64()?),
     })
 }

@@ -5,14 +5,22 @@
 //! ```
 //!
 //! The checksum covers everything before it and is checked on every decode. Records are slices of the block's bytes.
+//! A record whose value is compressed has a block of its own, with another version: see [`CompressedBlock`].
+
+mod compressed;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::compressed::CompressedBlock;
 use super::record::Record;
-use crate::codec::DecodeError;
+use crate::checkpoint::BlockId;
 use crate::codec::wire::{Reader, Writer, put_varint};
+use crate::codec::{COMPRESSED_BLOCK, DecodeError};
 use crate::ids::ChangeId;
 use crate::limits::BLOCK_RECORDS_MAX;
+use crate::outcome::Fatal;
 
 /// Version of the block format.
 const VERSION: u8 = 1;
@@ -42,9 +50,85 @@ pub(crate) fn encode(records: &[Record]) -> Bytes {
         put_varint(&mut bytes, record.bytes.len() as u64);
         bytes.extend_from_slice(&record.bytes);
     }
+    with_checksum(bytes)
+}
+
+fn with_checksum(mut bytes: Vec<u8>) -> Bytes {
     let crc = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_be_bytes());
     Bytes::from(bytes)
+}
+
+/// Verifies the checksum and the version of a block, and returns a reader for what is between them.
+fn verified(bytes: &Bytes, version: u8) -> Result<Reader, DecodeError> {
+    let (body, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or(DecodeError::Short)?;
+    if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
+        return Err(DecodeError::Checksum);
+    }
+    Reader::versioned(bytes.slice(..body.len()), version)
+}
+
+/// A block as the store has it: verified, but not decompressed.
+#[derive(Clone, Debug)]
+pub(crate) enum Stored {
+    Plain(Arc<Block>),
+    Compressed(CompressedBlock),
+}
+
+/// The key index takes these fields from a record.
+pub(crate) struct Summary<'a> {
+    /// The record; without its value if that is compressed.
+    pub(crate) record: &'a Record,
+    compressed: Option<&'a CompressedBlock>,
+}
+
+impl Summary<'_> {
+    /// Bytes of the record with its plain value.
+    pub(crate) fn plain_bytes(&self) -> usize {
+        self.compressed.map_or(self.record.bytes.len(), CompressedBlock::plain_bytes)
+    }
+
+    /// See [`Record::live_hash`].
+    pub(crate) fn live_hash(&self) -> u64 {
+        self.compressed.map_or_else(|| self.record.live_hash(), CompressedBlock::live_hash)
+    }
+}
+
+impl Stored {
+    /// Verifies and reads a block of any version.
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        match bytes.first() {
+            Some(&COMPRESSED_BLOCK) => CompressedBlock::decode(bytes).map(Self::Compressed),
+            _ => Block::decode(bytes).map(|block| Self::Plain(Arc::new(block))),
+        }
+    }
+
+    /// The same for a block that the store has under this id.
+    pub(crate) fn decode_as(id: BlockId, bytes: Bytes) -> Result<Self, Fatal> {
+        let block = Self::decode(bytes)
+            .map_err(|error| Fatal::Store(format!("block {}: {error}", id.first)))?;
+        if block.first() != id.first {
+            return Err(Fatal::Store(format!("block {} begins at {}", id.first, block.first())));
+        }
+        Ok(block)
+    }
+
+    /// The first change.
+    pub(crate) fn first(&self) -> ChangeId {
+        match self {
+            Self::Plain(block) => block.first(),
+            Self::Compressed(block) => block.outline().change,
+        }
+    }
+
+    /// One for each record, in order.
+    pub(crate) fn summaries(&self) -> impl ExactSizeIterator<Item = Summary<'_>> {
+        let (records, compressed) = match self {
+            Self::Plain(block) => (block.records(), None),
+            Self::Compressed(block) => (std::slice::from_ref(block.outline()), Some(block)),
+        };
+        records.iter().map(move |record| Summary { record, compressed })
+    }
 }
 
 /// A block in memory, verified.
@@ -55,15 +139,9 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// Verifies and reads a block.
+    /// Verifies and reads a block with plain values.
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let body = bytes.len().checked_sub(CRC_BYTES).ok_or(DecodeError::Short)?;
-        let mut crc = [0; CRC_BYTES];
-        crc.copy_from_slice(&bytes[body..]);
-        if crc32c::crc32c(&bytes[..body]) != u32::from_be_bytes(crc) {
-            return Err(DecodeError::Checksum);
-        }
-        let mut input = Reader::versioned(bytes.slice(..body), VERSION)?;
+        let mut input = verified(&bytes, VERSION)?;
         let count = usize::from(input.u8()?);
         if count == 0 || count > BLOCK_RECORDS_MAX {
             return Err(DecodeError::Contradiction("a block's number of records"));
@@ -106,9 +184,19 @@ impl Block {
         self.records.iter().position(|record| record.change == change)
     }
 
+    /// Whether its record is not a part of its bytes.
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.bytes[0] == COMPRESSED_BLOCK
+    }
+
+    /// Its bytes, and those of its decompressed record.
+    pub(crate) fn content_bytes(&self) -> usize {
+        self.bytes.len() + if self.is_compressed() { self.records[0].bytes.len() } else { 0 }
+    }
+
     /// Approximate bytes of memory that the block takes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes.len() + self.records.len() * size_of::<Record>()
+        self.content_bytes() + self.records.len() * size_of::<Record>()
     }
 }
 

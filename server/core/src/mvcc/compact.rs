@@ -49,13 +49,13 @@ pub(crate) fn check(
     Ok(target)
 }
 
-/// Compacts up to `keys_max` keys; `None` when all are done.
+/// Compacts up to `keys_max` keys. Returns the rest, which is `None` when all are done, and the number of removed records.
 pub(crate) fn step(
     shared: &Shared,
     sweep: Sweep,
     compacted: Revision,
     keys_max: usize,
-) -> Result<Option<Sweep>, Fatal> {
+) -> Result<(Option<Sweep>, u64), Fatal> {
     let mut dropped = Vec::new();
     let after = shared.write().index.compact_page(
         sweep.after.as_deref(),
@@ -65,5 +65,5 @@ pub(crate) fn step(
     );
     let dead = dropped.iter().map(|version| (version.change(), version.place()));
     shared.history.forget(dead)?;
-    Ok(after.map(|after| Sweep { after: Some(after) }))
+    Ok((after.map(|after| Sweep { after: Some(after) }), dropped.len() as u64))
 }

@@ -14,26 +14,28 @@
 //! This module doesn't know which change is a key's newest: the index does.
 
 mod cache;
+mod dictionaries;
 mod directory;
 mod durable;
 mod merge;
 mod run;
+mod scrub;
 mod several;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use bytes::Bytes;
-
 use self::cache::BlockCache;
+use self::dictionaries::Kept;
 use self::directory::{Directory, Slot};
 pub use self::merge::Sparse;
 pub use self::run::Run;
-use super::block::Block;
+pub use self::scrub::{Converted, Scrubbed};
+use super::block::{Block, Stored};
 use super::record::Record;
 use crate::checkpoint::{BlockId, CheckpointStore, StoreError};
-use crate::ids::{ChangeId, Revision};
+use crate::ids::{ChangeId, Index, Revision};
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX};
 use crate::outcome::{Fatal, ReadError};
 
@@ -52,6 +54,8 @@ pub(crate) struct History {
     store: Arc<dyn CheckpointStore>,
     parts: RwLock<Parts>,
     cache: Mutex<BlockCache>,
+    /// Tells its blocks from those of a state that a snapshot has replaced, which can have the same ids.
+    origin: Arc<()>,
 }
 
 #[derive(Debug)]
@@ -70,6 +74,7 @@ struct Parts {
     freed: BTreeMap<u64, Vec<BlockId>>,
     /// Blocks whose records have moved to other blocks: the next checkpoint frees them.
     replaced: Vec<Slot>,
+    dictionaries: Kept,
 }
 
 impl std::fmt::Debug for History {
@@ -91,9 +96,10 @@ impl History {
             sequence,
             freed: BTreeMap::new(),
             replaced: Vec::new(),
+            dictionaries: Kept::default(),
         };
         let cache = Mutex::new(BlockCache::new(cache_bytes));
-        Self { store, parts: RwLock::new(parts), cache }
+        Self { store, parts: RwLock::new(parts), cache, origin: Arc::default() }
     }
 
     /// Appends a change, later than all before, and returns its position in its block.
@@ -110,6 +116,15 @@ impl History {
             parts.seal();
         }
         place
+    }
+
+    /// The same for a put with a compressed value, which has a block of its own.
+    pub(crate) fn push_compressed(&self, block: Block, dictionary: Option<Index>) -> u8 {
+        let mut parts = self.parts_mut();
+        parts.seal();
+        let slot = parts.hold(block, dictionary);
+        parts.directory.push(slot);
+        0
     }
 
     /// The record of a change that the index contains and compaction has not removed.
@@ -211,8 +226,9 @@ impl History {
 
     /// Reads a block from the store; `None` if it was freed.
     fn read(&self, id: BlockId) -> Result<Option<Arc<Block>>, Fatal> {
+        let known = self.known();
         let bytes = self.store.block(id).map_err(StoreError::into_fatal)?;
-        bytes.map(|bytes| decode_block(id, bytes).map(Arc::new)).transpose()
+        bytes.map(|bytes| known.open(&Stored::decode_as(id, bytes)?)).transpose()
     }
 
     fn parts(&self) -> RwLockReadGuard<'_, Parts> {
@@ -245,14 +261,26 @@ impl Parts {
     fn seal(&mut self) {
         self.open_bytes = 0;
         let dead = std::mem::take(&mut self.open_dead);
-        let Some(first) = self.open.first().map(|record| record.change) else { return };
-        let block = Arc::new(Block::seal(&self.open));
-        let id = BlockId { first, sequence: self.sequence };
-        let records = u8::try_from(self.open.len()).expect("a block holds 16 records at most");
+        if self.open.is_empty() {
+            return;
+        }
+        let slot = self.hold(Block::seal(&self.open), None);
         self.open.clear();
-        self.directory.push(Slot { id, records, dead, has_row: false });
-        self.sealed_bytes += block.bytes().len() as u64;
-        self.sealed.insert(first, block);
+        self.directory.push(slot.with_dead(dead));
+    }
+
+    /// Keeps a new block in memory until the next checkpoint is durable, and returns its slot for the directory.
+    fn hold(&mut self, block: Block, dictionary: Option<Index>) -> Slot {
+        let id = BlockId { first: block.first(), sequence: self.sequence };
+        let slot = match block.records() {
+            [record] if block.is_compressed() => {
+                Slot::compressed(id, record.bytes.len(), block.bytes().len(), dictionary)
+            }
+            records => Slot::plain(id, records.len()),
+        };
+        self.sealed_bytes += block.content_bytes() as u64;
+        self.sealed.insert(id.first, Arc::new(block));
+        slot
     }
 
     fn find(&self, change: ChangeId) -> RecordLocation {
@@ -290,13 +318,4 @@ impl Parts {
         };
         Some((piece, next))
     }
-}
-
-fn decode_block(id: BlockId, bytes: Bytes) -> Result<Block, Fatal> {
-    let block = Block::decode(bytes)
-        .map_err(|error| Fatal::Store(format!("block {}: {error}", id.first)))?;
-    if block.first() != id.first {
-        return Err(Fatal::Store(format!("block {} begins at {}", id.first, block.first())));
-    }
-    Ok(block)
 }

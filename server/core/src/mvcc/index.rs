@@ -126,6 +126,18 @@ impl KeyEntry {
         self.older.iter().copied().chain([self.newest])
     }
 
+    /// The puts that a compaction at this mark keeps, each with the revision that superseded it. The result does not
+    /// depend on how far physical compaction is.
+    pub(crate) fn kept_puts(
+        &self,
+        compacted: Option<Revision>,
+    ) -> impl Iterator<Item = (Version, Option<Revision>)> {
+        let superseded = self.versions().skip(1).map(|next| Some(next.main())).chain([None]);
+        self.versions().zip(superseded).filter(move |(version, superseded)| {
+            !version.is_tombstone() && (superseded.is_none() || *superseded > compacted)
+        })
+    }
+
     fn live_at(&self, revision: Revision) -> Option<(Version, Option<Latest>)> {
         let version = self.at(revision)?;
         let latest = (version == self.newest).then_some(self.latest);
@@ -177,6 +189,12 @@ impl KeyIndex {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<[u8]>, &KeyEntry)> {
         self.keys.iter()
+    }
+
+    /// The keys that begin with a prefix, live or not.
+    pub(crate) fn under(&self, prefix: &[u8]) -> impl Iterator<Item = &KeyEntry> {
+        let from = self.keys.iter_from(Bound::Included(prefix));
+        from.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, entry)| entry)
     }
 
     /// Adds a key's newest change; `latest` is all zero for a tombstone.

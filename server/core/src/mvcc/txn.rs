@@ -23,6 +23,8 @@ use crate::outcome::{Fatal, OpAnswer, ReadError, Rejection, TxnAnswer};
 pub(crate) struct Plan<'t> {
     /// The operations that run, in order, including those of nested transactions.
     pub(crate) ops: Vec<Op<'t>>,
+    /// The number of comparisons that were evaluated.
+    pub(crate) compares: u64,
     path: Path,
 }
 
@@ -62,8 +64,8 @@ pub(crate) fn plan<'t>(
     reader: &Reader<'_>,
     txn: &'t Txn,
 ) -> Result<Result<Plan<'t>, Rejection>, ReadError> {
-    let mut ops = Vec::new();
-    let path = decide(reader, txn, &mut ops)?;
+    let (mut ops, mut compares) = (Vec::new(), 0);
+    let path = decide(reader, txn, &mut ops, &mut compares)?;
     if let Err(rejection) = check(reader, &ops) {
         return Ok(Err(rejection));
     }
@@ -76,12 +78,18 @@ pub(crate) fn plan<'t>(
             reader.charge(Meter::work, found.version.bytes())?;
         }
     }
-    Ok(Ok(Plan { ops, path }))
+    Ok(Ok(Plan { ops, compares, path }))
 }
 
-fn decide<'t>(reader: &Reader<'_>, txn: &'t Txn, ops: &mut Vec<Op<'t>>) -> Result<Path, ReadError> {
+fn decide<'t>(
+    reader: &Reader<'_>,
+    txn: &'t Txn,
+    ops: &mut Vec<Op<'t>>,
+    compares: &mut u64,
+) -> Result<Path, ReadError> {
     let mut path = Path { succeeded: true, parts: Vec::new() };
     for compare in &txn.compares {
+        *compares += 1;
         if !holds(reader, compare)? {
             path.succeeded = false;
             break;
@@ -93,7 +101,7 @@ fn decide<'t>(reader: &Reader<'_>, txn: &'t Txn, ops: &mut Vec<Op<'t>>) -> Resul
             TxnOp::Range(query) => ops.push(Op::Range(query)),
             TxnOp::Put(put) => ops.push(Op::Put(put)),
             TxnOp::DeleteRange(delete) => ops.push(Op::DeleteRange(delete)),
-            TxnOp::Txn(inner) => nested = Some(decide(reader, inner, ops)?),
+            TxnOp::Txn(inner) => nested = Some(decide(reader, inner, ops, compares)?),
         }
         path.parts.push(nested);
     }

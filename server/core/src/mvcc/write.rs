@@ -3,6 +3,7 @@
 //! Callers check a request before they write: nothing is refused here.
 
 use super::Shared;
+use super::block::Block;
 use super::history::Access;
 use super::index::{Latest, LiveKey, Version};
 use super::read::Reader;
@@ -13,6 +14,7 @@ use crate::ids::{ChangeId, LeaseId, Revision};
 use crate::limits::{EVENT_BYTES_MAX, EVENTS_MAX, INDEX_PAGE_KEYS};
 use crate::mutants::{Mutant, active};
 use crate::outcome::{Fatal, Rejection};
+use crate::quota::Tally;
 use crate::range::KeyRange;
 
 /// The changes of an entry that is being applied.
@@ -28,6 +30,8 @@ pub(crate) struct Writing<'a> {
     /// Bytes of their records, and of those that they replace.
     pub(crate) event_bytes: u64,
     pub(crate) changed: Changed,
+    /// `None` without quotas.
+    pub(crate) tally: Option<Tally<'a>>,
 }
 
 impl<'a> Writing<'a> {
@@ -60,7 +64,20 @@ impl<'a> Writing<'a> {
             lease: if put.ignore_lease { latest.lease } else { put.lease },
         };
         let record = Record::put(change, &kv);
-        self.append_put(&record, &kv, latest.lease);
+        let place = match &put.compressed {
+            Some(value) => {
+                let block = Block::compressed(record.clone(), &kv, value);
+                self.shared.history.push_compressed(block, value.dictionary)
+            }
+            None => self.shared.history.push(record.clone()),
+        };
+        self.index_put(&record, place, &kv, latest.lease);
+        if let Some(tally) = &mut self.tally {
+            if let Some(found) = &found {
+                tally.supersede(&kv.key, found.version.main(), found.version.bytes());
+            }
+            tally.add(&kv.key, record.bytes.len() as u64);
+        }
         self.changed.puts += 1;
         self.changed.put_bytes += (kv.key.len() + kv.value.len()) as u64;
         if self.is_listed(&record, found.as_ref()) {
@@ -74,6 +91,7 @@ impl<'a> Writing<'a> {
     /// Deletes a range, one page of the index at a time, because readers wait while it is locked. Returns the number of
     /// keys.
     pub(crate) fn delete_range(&mut self, range: &KeyRange) -> i64 {
+        self.changed.delete_ops += 1;
         let (mut deleted, mut after) = (0, None);
         let mut page: Vec<LiveKey> = Vec::new();
         loop {
@@ -96,14 +114,14 @@ impl<'a> Writing<'a> {
 
     /// Deletes a key, if it is live.
     pub(crate) fn delete_key(&mut self, key: &[u8]) {
+        self.changed.delete_ops += 1;
         if let Some(found) = self.reader().key(key) {
             self.delete(&found);
         }
     }
 
-    fn append_put(&mut self, record: &Record, kv: &KeyValue, lease_before: LeaseId) {
+    fn index_put(&mut self, record: &Record, place: u8, kv: &KeyValue, lease_before: LeaseId) {
         self.history_hash = record.chained(self.history_hash);
-        let place = self.shared.history.push(record.clone());
         let version = Version::new(record.change, place, false, record.bytes.len());
         let latest = Latest {
             create: kv.create_revision,
@@ -134,6 +152,9 @@ impl<'a> Writing<'a> {
             let mut keys = self.shared.write();
             keys.index.push(&found.key, version, Latest::default());
             keys.leases.detach(lease, &found.key);
+        }
+        if let Some(tally) = &mut self.tally {
+            tally.supersede(&found.key, found.version.main(), found.version.bytes());
         }
         self.changed.deletes += 1;
         if !self.is_listed(&record, Some(found)) {

@@ -140,13 +140,18 @@ pub struct Packer {
 impl Packer {
     /// Takes the next record. Returns the block before it if that one is full.
     pub fn push(&mut self, record: Record) -> Option<(BlockId, Bytes)> {
-        let full = if self.filling.add(&record) { self.finish() } else { None };
+        let full = if self.filling.add(&record) { self.take_block() } else { None };
         self.records.push(record);
         full
     }
 
-    /// The last block.
+    /// The last block. The next record begins a new one.
     pub fn finish(&mut self) -> Option<(BlockId, Bytes)> {
+        self.filling = Filling::default();
+        self.take_block()
+    }
+
+    fn take_block(&mut self) -> Option<(BlockId, Bytes)> {
         let first = self.records.first()?.change;
         let block = block::encode(&self.records);
         self.records.clear();

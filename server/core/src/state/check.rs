@@ -32,6 +32,8 @@ pub(super) fn check(state: &State) -> Result<(), Fatal> {
     }
     ensure(sums.attached == 0, "a key names a lease that does not name it")?;
     drop(keys);
+    ensure(state.shared.history.is_counted(), "a sum over the blocks is wrong")?;
+    ensure(state.are_quotas_counted(), "the usage of a quota is wrong")?;
     if let Some(broken) = state.sessions.lock().broken(state.applied.index) {
         return Err(Fatal::Invariant(broken.into()));
     }

@@ -4,7 +4,7 @@ use super::State;
 use crate::admission::{check_alarms, check_rights};
 use crate::command::{Command, Compact, Proposal};
 use crate::event::{Changed, Event};
-use crate::ids::Index;
+use crate::ids::{Index, QuotaId};
 use crate::lease::table::LeaseChange;
 use crate::meter::Cost;
 use crate::mutants::{Mutant, active};
@@ -20,6 +20,8 @@ pub(super) struct Wanted {
     pub(super) asked: Option<Cost>,
     /// The limit of the answer that is remembered. It is the same on all members.
     pub(super) kept: Option<Cost>,
+    /// The quota of the user who sent the command.
+    pub(super) writer: Option<QuotaId>,
 }
 
 /// What a command did.
@@ -61,8 +63,9 @@ impl State {
             }
             Ok(check_rights(&self.tables.auth, &self.shared, actor, command)?)
         };
+        let writer = self.tables.quotas.of_user(&self.tables.auth, actor);
         match check_alarms(&self.tables, command).and_then(|()| permitted()) {
-            Ok(()) => self.execute(index, command, wanted),
+            Ok(()) => self.execute(index, command, Wanted { writer, ..wanted }),
             Err(rejection) => Ok(rejection.into()),
         }
     }
@@ -109,6 +112,11 @@ impl State {
                 Ok(()) => Done::nothing(Response::None),
                 Err(error) => Rejection::from(error).into(),
             },
+            Command::Quota(change) => self.change_quota(change),
+            Command::Dictionary(change) => {
+                self.change_dictionaries(index, change);
+                Done::nothing(Response::None)
+            }
             Command::Downgrade(target) => {
                 self.tables.set_downgrade(*target, &mut self.rows);
                 Done::nothing(Response::None)
@@ -122,6 +130,7 @@ impl State {
         match compact::check(compact, self.revision, self.compacted) {
             Ok(mark) => {
                 self.compacted = Some(mark);
+                self.count_compacted(mark);
                 self.sweep = Some(Sweep { after: None });
                 Done::nothing(Response::Compact)
             }

@@ -2,15 +2,17 @@
 
 use super::State;
 use super::commands::{Done, Wanted};
+use crate::admission::check_quotas;
 use crate::command::{DeleteRange, Put, Txn};
 use crate::event::{Changed, Event};
-use crate::ids::Revision;
+use crate::ids::{QuotaId, Revision};
 use crate::meter::{Cost, Meter, unless_stopped};
 use crate::mutants::{Mutant, active};
 use crate::mvcc::answer::{Answers, Effect, Op};
 use crate::mvcc::txn;
 use crate::mvcc::write::{Writing, check_put};
-use crate::outcome::{Fatal, OpAnswer, Rejection, Response};
+use crate::outcome::{Fatal, OpAnswer, ReadError, Rejection, Response};
+use crate::quota::{Changes, Tally};
 
 /// An answer that is being built. It is given up at its limit, which changes nothing else.
 struct Building {
@@ -66,22 +68,32 @@ impl State {
             reader.revision = self.view.revision();
         }
         match unless_stopped(txn::plan(&reader, txn))?.unwrap_or(Err(Rejection::TooMuchWork)) {
-            Ok(plan) => self.run(&plan.ops, wanted, |answers, revision| {
-                Response::Txn(plan.answer(answers, revision))
-            }),
+            Ok(plan) => {
+                let respond = |answers, revision| Response::Txn(plan.answer(answers, revision));
+                let mut done = self.run(&plan.ops, wanted, respond)?;
+                done.changed.compares = plan.compares;
+                Ok(done)
+            }
             Err(rejection) => Ok(rejection.into()),
         }
     }
 
-    /// Runs operations that were checked. `respond` makes one response of their answers and the final revision.
+    /// Runs operations that were checked, unless they exceed a quota. `respond` makes one response of their answers and
+    /// the final revision.
     fn run(
         &mut self,
         ops: &[Op<'_>],
         wanted: Wanted,
         respond: impl Fn(Vec<OpAnswer>, Revision) -> Response,
     ) -> Result<Done, Fatal> {
+        let mut writing = self.writing_as(wanted.writer);
+        let admitted = check_quotas(&writing.reader(), &self.tables.quotas, wanted.writer, ops);
+        if let Err(rejection) = admitted.map_err(ReadError::into_fatal)?
+            && !active(Mutant::QuotaOnlyForeseen)
+        {
+            return Ok(rejection.into());
+        }
         let (mut asked, mut kept) = (Building::within(wanted.asked), Building::within(wanted.kept));
-        let mut writing = self.writing();
         let mut effects = Vec::with_capacity(ops.len());
         for &op in ops {
             if active(Mutant::TxnTornApart) {
@@ -89,6 +101,11 @@ impl State {
             }
             asked.before(&writing, op)?;
             kept.before(&writing, op)?;
+            writing.changed.reads += u64::from(match op {
+                Op::Range(_) => false,
+                Op::Put(put) => put.prev_kv || put.ignore_value || put.ignore_lease,
+                Op::DeleteRange(delete) => delete.prev_kv,
+            });
             let deleted = match op {
                 Op::Range(_) => 0,
                 Op::Put(put) => writing.put(put).map(|()| 0)?,
@@ -109,6 +126,11 @@ impl State {
     }
 
     pub(super) fn writing(&self) -> Writing<'_> {
+        self.writing_as(None)
+    }
+
+    /// The same for a user with this quota.
+    fn writing_as(&self, writer: Option<QuotaId>) -> Writing<'_> {
         Writing {
             shared: &self.shared,
             begin: self.revision,
@@ -117,12 +139,16 @@ impl State {
             events: Vec::new(),
             event_bytes: 0,
             changed: Changed::default(),
+            tally: Tally::of(&self.tables.quotas, self.revision.next(), writer),
         }
     }
 
     /// Completes a command that may have written: the revision grew by one if a key changed, otherwise not at all.
     pub(super) fn written(&mut self, written: Written, response: Response) -> Done {
         (self.history_hash, self.revision) = (written.history_hash, written.revision);
+        if let Some(changes) = written.quotas {
+            self.count_written(changes);
+        }
         Done { events: written.events, changed: written.changed, ..Done::nothing(response) }
     }
 }
@@ -142,6 +168,7 @@ pub(super) struct Written {
     events: Vec<Event>,
     changed: Changed,
     revision: Revision,
+    quotas: Option<Changes>,
 }
 
 impl Written {
@@ -152,6 +179,7 @@ impl Written {
             events: writing.events,
             changed: writing.changed,
             revision,
+            quotas: writing.tally.map(|tally| tally.changes),
         }
     }
 }

@@ -1,22 +1,24 @@
 //! Opening: rebuilds the state from the rows and blocks of the last checkpoint, and trusts none of them.
 //!
 //! Every checksum, every count and the live hash must agree with the checkpoint's meta. Otherwise this member must not
-//! serve the state: it has to be replaced.
+//! serve the state: it has to be replaced. Compressed values stay compressed: their blocks have their length and hash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::quotas::Ledger;
 use super::{Options, State};
 use crate::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use crate::codec::{DecodeError, decode_change_key, decode_lease, decode_marks};
 use crate::command::Membership;
+use crate::compression::Dictionary;
 use crate::ids::{ChangeId, LeaseId, LogId, Revision};
 use crate::mutants::{Mutant, active};
+use crate::mvcc::block::{Stored, Summary};
 use crate::mvcc::history::History;
 use crate::mvcc::index::{Latest, Version};
-use crate::mvcc::record::Record;
 use crate::mvcc::{Keys, Shared};
 use crate::outcome::Fatal;
 use crate::sessions::{Sessions, SharedSessions};
@@ -39,7 +41,7 @@ pub(super) fn open(store: Arc<dyn CheckpointStore>, options: Options) -> Result<
         sessions: Sessions::default(),
         rows: Rows::default(),
         dead: BTreeMap::new(),
-        dead_rows: 0,
+        local_rows: 0,
         last: ChangeId::default(),
     };
     if !fresh {
@@ -102,13 +104,16 @@ fn assemble(
         compacted: meta.compacted,
         history_hash: meta.history_hash,
         tables,
+        ledger: Ledger::default(),
         sessions,
         rows,
         sequence: meta.sequence,
         sweep: None,
+        swept_records: 0,
         old_marks: Vec::new(),
         view: View::of(Arc::new(parts)),
     };
+    state.count_quotas();
     state.publish();
     state
 }
@@ -121,7 +126,8 @@ struct Recovery<'a> {
     rows: Rows,
     /// Dead records of each block, from the rows of [`Table::Dead`].
     dead: BTreeMap<(ChangeId, u64), u16>,
-    dead_rows: u64,
+    /// Number of rows that differ between members.
+    local_rows: u64,
     /// The last change read so far.
     last: ChangeId,
 }
@@ -134,10 +140,13 @@ impl Recovery<'_> {
                     .map_err(|error| StoreError::Corrupt(format!("row of {table:?}: {error}")))
             })
             .map_err(StoreError::into_fatal)?;
-        let found = self.rows.count() + self.dead_rows;
+        let found = self.rows.count() + self.local_rows;
         if found != self.meta.rows && !active(Mutant::RowsBeforeMeta) {
             let expected = self.meta.rows;
             return Err(Fatal::Store(format!("{found} rows instead of {expected}")));
+        }
+        for dictionary in self.tables.dictionaries.iter() {
+            self.shared.history.keep_dictionary(Arc::clone(dictionary));
         }
         match self.sessions.broken(self.meta.applied.index) {
             Some(broken) => Err(Fatal::Store(broken.into())),
@@ -149,7 +158,12 @@ impl Recovery<'_> {
         if table == Table::Dead {
             let marks = decode_marks(id, row)?;
             self.dead.insert(decode_change_key(id.clone())?, marks);
-            self.dead_rows += 1;
+            self.local_rows += 1;
+            return Ok(());
+        }
+        if table == Table::Retired {
+            self.shared.history.recover_retired(Dictionary::from_row(id, &row)?);
+            self.local_rows += 1;
             return Ok(());
         }
         self.rows.recover(table, id, &row);
@@ -194,16 +208,17 @@ impl Recovery<'_> {
     /// Reads a block that `later` more follow.
     fn block(&mut self, id: BlockId, bytes: Bytes, later: u64) -> Result<(), Fatal> {
         let dead = self.dead.remove(&(id.first, id.sequence)).unwrap_or(0);
-        let block = self.shared.history.recover(id, bytes, dead, later)?;
+        let block = Stored::decode_as(id, bytes)?;
+        self.shared.history.recover(id, &block, dead, later)?;
         let mut keys = self.shared.write();
-        for (place, record) in (0_u8..).zip(block.records()) {
-            let change = record.change;
+        for (place, summary) in (0_u8..).zip(block.summaries()) {
+            let change = summary.record.change;
             if change <= self.last || change.main > self.meta.revision {
                 return Err(Fatal::Store(format!("change {change} is out of order")));
             }
             self.last = change;
             if dead & (1 << place) == 0 {
-                index(&mut keys, record, place)?;
+                index(&mut keys, &summary, place)?;
             }
         }
         Ok(())
@@ -247,11 +262,12 @@ impl Recovery<'_> {
     }
 }
 
-fn index(keys: &mut Keys, record: &Record, place: u8) -> Result<(), Fatal> {
+fn index(keys: &mut Keys, summary: &Summary<'_>, place: u8) -> Result<(), Fatal> {
+    let record = summary.record;
     let kv = record
         .fields()
         .map_err(|error| Fatal::Store(format!("record {}: {error}", record.change)))?;
-    let version = Version::new(record.change, place, record.tombstone, record.bytes.len());
+    let version = Version::new(record.change, place, record.tombstone, summary.plain_bytes());
     let latest = if record.tombstone {
         Latest::default()
     } else {
@@ -259,7 +275,7 @@ fn index(keys: &mut Keys, record: &Record, place: u8) -> Result<(), Fatal> {
             create: kv.create_revision,
             version: kv.version,
             lease: kv.lease,
-            row_hash: record.live_hash(),
+            row_hash: summary.live_hash(),
         }
     };
     keys.index.push(&record.bytes[kv.key], version, latest);

@@ -24,7 +24,8 @@ impl State {
     pub fn is_quick(&self, entry: &Entry) -> bool {
         let small = entry.proposal.clone().filter(|bytes| bytes.len() <= BYTES_MAX);
         let Some(Ok(proposal)) = small.map(decode_proposal) else { return false };
-        self.shared.is_unlocked()
+        proposal.command.compressed_bytes() <= BYTES_MAX
+            && self.shared.is_unlocked()
             && match &proposal.command {
                 Command::Put(put) => self.is_quick_put(put),
                 Command::DeleteRange(delete) => is_quick_delete(delete),

@@ -6,7 +6,9 @@
 use bytes::Bytes;
 
 use super::{Access, ReadError, View};
-use crate::admission::{check_alarms, check_grant, check_rights, forbidden_key, owned_id};
+use crate::admission::{
+    check_alarms, check_grant, check_quotas, check_rights, forbidden_key, owned_id,
+};
 use crate::auth::{Auth, AuthError, Need};
 use crate::command::{Actor, Command, Proposal};
 use crate::ids::{LeaseId, LogId};
@@ -32,16 +34,23 @@ impl View {
         if admitted.is_err() {
             return Ok(admitted);
         }
+        let admit = |ops: &[Op<'_>]| {
+            let writer = self.quotas().of_user(self.auth(), proposal.actor.as_ref());
+            match check_quotas(&reader, self.quotas(), writer, ops)? {
+                Ok(()) => weigh(&reader, ops).map(Ok),
+                refused => Ok(refused),
+            }
+        };
         Ok(match command {
             // These mutants show only if a refused command reaches the log.
             Command::Put(_) if active(Mutant::ChecksSkipped) => Ok(()),
             Command::Put(put) => match check_put(&reader, put) {
-                Ok(()) => Ok(weigh(&reader, &[Op::Put(put)])?),
+                Ok(()) => admit(&[Op::Put(put)])?,
                 refused => refused,
             },
             Command::DeleteRange(delete) => Ok(weigh(&reader, &[Op::DeleteRange(delete)])?),
             Command::Txn(txn) => match txn::plan(&reader, txn)? {
-                Ok(plan) => Ok(weigh(&reader, &plan.ops)?),
+                Ok(plan) => admit(&plan.ops)?,
                 // Leases are read as they are now. If keys have changed since this View, the comparisons may now choose
                 // a branch without that lease.
                 Err(Rejection::LeaseNotFound) if !reader.sees_newest() => Ok(()),
@@ -58,6 +67,7 @@ impl View {
                 let changed = Auth::clone(self.auth()).change(change, self.at().index.next());
                 changed.map(drop).map_err(Rejection::from)
             }
+            Command::Quota(change) => self.quotas().check(self.auth(), change).map(drop),
             Command::LeaseExpire(_)
             | Command::LeaseRenew(_)
             | Command::LeaseRemaining(_)
@@ -65,6 +75,7 @@ impl View {
             | Command::Publish(_)
             | Command::ClusterVersion(_)
             | Command::Downgrade(_)
+            | Command::Dictionary(_)
             | Command::ReserveSeat(_) => Ok(()),
         })
     }

@@ -10,11 +10,12 @@ use kvd_core::codec::{
 };
 use kvd_core::command::{
     Actor, AlarmChange, AlarmKind, ClusterVersion, Command, Compact, Compare, CompareOperator,
-    CompareTarget, DeleteRange, LeaseExpire, LeaseGrant, LeaseRemaining, LeaseRenew, LeaseRevoke,
-    Membership, Proposal, Publish, Put, RangeQuery, Remaining, RevisionFilter, SortOrder,
-    SortTarget, Trace, Txn, TxnOp,
+    CompareTarget, Compressed, DeleteRange, DictionaryChange, LeaseExpire, LeaseGrant,
+    LeaseRemaining, LeaseRenew, LeaseRevoke, Limits, Membership, Proposal, Publish, Put,
+    QuotaChange, RangeQuery, Remaining, RevisionFilter, Scope, SortOrder, SortTarget, Trace, Txn,
+    TxnOp,
 };
-use kvd_core::ids::{Incarnation, Index, LeaseId, MemberId, RequestId, Revision};
+use kvd_core::ids::{Incarnation, Index, LeaseId, MemberId, QuotaId, RequestId, Revision};
 use kvd_core::limits::TXN_DEPTH_MAX;
 use kvd_core::outcome::{Applied, Rejection, Response};
 use kvd_core::range::KeyRange;
@@ -35,6 +36,7 @@ fn put() -> Put {
         prev_kv: true,
         ignore_value: false,
         ignore_lease: true,
+        compressed: None,
     }
 }
 
@@ -118,6 +120,29 @@ fn auth_commands() -> Vec<Command> {
     ]
 }
 
+fn quota_commands() -> [Command; 2] {
+    let limits = Limits { bytes: Some(300), keys: None, rate: Some(2) };
+    [
+        Command::Quota(QuotaChange::Set(Scope::Prefix("a".into()), limits)),
+        Command::Quota(QuotaChange::Remove(Scope::User("u".to_owned()))),
+    ]
+}
+
+fn compression_commands() -> [Command; 3] {
+    let Command::Put(put) = common::put_k("") else { unreachable!("it is a put") };
+    let value = Compressed {
+        dictionary: Some(Index(300)),
+        length: 2048,
+        checksum: 7,
+        frame: "zstd".into(),
+    };
+    [
+        Command::Put(Put { compressed: Some(Box::new(value)), ..put }),
+        Command::Dictionary(DictionaryChange::Add("value".into())),
+        Command::Dictionary(DictionaryChange::Remove(vec![Index(2), Index(300)])),
+    ]
+}
+
 fn meta() -> Meta {
     Meta {
         sequence: 3,
@@ -159,7 +184,12 @@ fn applied(outcome: Result<Response, Rejection>) -> Applied {
 #[expect(clippy::disallowed_methods, reason = "a test may write its golden file")]
 fn formats_are_locked() {
     let mut lines = Vec::new();
-    for command in commands().into_iter().chain(auth_commands()) {
+    for command in commands()
+        .into_iter()
+        .chain(auth_commands())
+        .chain(quota_commands())
+        .chain(compression_commands())
+    {
         let name = format!("{command:?}");
         let name = name.split('(').next().unwrap_or_default().to_owned();
         lines.push(format!("{name} {}", hex(&encode_proposal(&Proposal::internal(command)))));
@@ -184,6 +214,7 @@ fn formats_are_locked() {
     lines.push(format!("meta {}", hex(&encode_meta(&meta()))));
     for (name, outcome) in [
         ("refused", Err(Rejection::NoSpace)),
+        ("quota-full", Err(Rejection::QuotaFull(QuotaId(300)))),
         ("not-kept", Err(Rejection::AnswerNotKept { revision: Revision(300) })),
         ("renewed", Ok(Response::LeaseRenew(vec![60, 0]))),
     ] {
@@ -201,7 +232,7 @@ fn formats_are_locked() {
 
 #[test]
 fn all_commands_and_meta_come_back() {
-    for command in commands().into_iter().chain(auth_commands()) {
+    for command in commands().into_iter().chain(auth_commands()).chain(quota_commands()) {
         let proposal = Proposal::internal(command);
         assert_eq!(decode_proposal(encode_proposal(&proposal)), Ok(proposal));
     }
@@ -218,6 +249,10 @@ fn all_commands_and_meta_come_back() {
         Rejection::NotEnoughStarted,
         Rejection::AnswerTooLarge,
         Rejection::TooMuchWork,
+        Rejection::QuotaFull(QuotaId(300)),
+        Rejection::QuotaNotFound,
+        Rejection::TooManyQuotas,
+        Rejection::NotDecompressed,
     ] {
         let applied = Applied { repeated: true, ..applied(Err(outcome)) };
         assert_eq!(decode_outcome(encode_outcome(&applied)), Ok(applied));

@@ -32,6 +32,7 @@ pub(crate) fn put_k(value: &'static str) -> Command {
         prev_kv: true,
         ignore_value: false,
         ignore_lease: false,
+        compressed: None,
     })
 }
 
@@ -91,6 +92,7 @@ fn put() -> BoxedStrategy<Put> {
             key,
             value: if ignore_value { Bytes::new() } else { value },
             lease: if ignore_lease { LeaseId(0) } else { lease },
+            compressed: None,
             prev_kv,
             ignore_value,
             ignore_lease,

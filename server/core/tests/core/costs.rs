@@ -57,7 +57,15 @@ fn key(kind: &str, number: usize) -> Bytes {
 
 fn put(key: Bytes) -> Put {
     let value = Bytes::from_static(&[b'v'; VALUE_BYTES]);
-    Put { key, value, lease: LEASE, prev_kv: false, ignore_value: false, ignore_lease: false }
+    Put {
+        key,
+        value,
+        lease: LEASE,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+        compressed: None,
+    }
 }
 
 fn prefix(kind: &str) -> KeyRange {

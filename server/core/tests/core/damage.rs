@@ -21,6 +21,7 @@ fn put(key: &str, lease: i64) -> Command {
         prev_kv: false,
         ignore_value: false,
         ignore_lease: false,
+        compressed: None,
     })
 }
 

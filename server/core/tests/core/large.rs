@@ -53,6 +53,7 @@ impl Machine {
             prev_kv: false,
             ignore_value: false,
             ignore_lease: false,
+            compressed: None,
         }))
         .expect("is accepted");
     }

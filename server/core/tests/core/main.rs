@@ -5,11 +5,13 @@
 mod auth;
 mod bytes;
 mod common;
+mod compression;
 mod costs;
 mod damage;
 mod large;
 mod lease_memory;
 mod model;
 mod property;
+mod quota;
 mod requests;
 mod script;

@@ -7,6 +7,7 @@
 mod expect;
 mod hash;
 mod member;
+mod quota;
 mod steps;
 mod store;
 mod txn;
@@ -16,9 +17,10 @@ use std::cell::Cell;
 
 use kvd_kit::settings;
 use proptest::collection::vec;
+use proptest::strategy::BoxedStrategy;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};
 
-use self::steps::step;
+use self::steps::{Step, step, step_with_quotas};
 use self::world::World;
 
 /// Number of histories in a run.
@@ -30,24 +32,42 @@ const STEPS: std::ops::Range<usize> = 1..260;
 /// Minimum number of commands that such a run commits: with fewer, most steps would have no effect.
 const COMMITTED_MIN: usize = 20_000;
 
+/// Minimum number of commands that quotas refuse in a run with quotas.
+const REFUSED_MIN: usize = 1000;
+
 #[test]
 fn the_core_does_what_the_model_does() {
+    compare(World::new, step(), World::commands, COMMITTED_MIN);
+}
+
+#[test]
+fn quotas_count_what_the_model_counts() {
+    compare(World::with_users, step_with_quotas(), World::refused_by_quotas, REFUSED_MIN);
+}
+
+/// Takes random histories. All together must have at least `least` of the commands that `count` counts.
+fn compare(
+    world: fn() -> World,
+    step: BoxedStrategy<Step>,
+    count: fn(&World) -> usize,
+    least: usize,
+) {
     let cases = u32::try_from(settings::runs(CASES.into())).unwrap();
     let seed = settings::seed();
     let config =
         Config { cases, max_shrink_iters: 4096, failure_persistence: None, ..Config::default() };
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
     let committed = Cell::new(0);
-    let outcome = TestRunner::new_with_rng(config, rng).run(&vec(step(), STEPS), |steps| {
-        let mut world = World::new();
+    let outcome = TestRunner::new_with_rng(config, rng).run(&vec(step, STEPS), |steps| {
+        let mut world = world();
         let taken = steps.iter().try_for_each(|step| world.take(step));
         taken.and_then(|()| world.finish()).map_err(TestCaseError::fail)?;
-        committed.set(committed.get() + world.commands());
+        committed.set(committed.get() + count(&world));
         Ok(())
     });
     match outcome {
         Ok(()) => assert!(
-            cases < CASES || committed.get() >= COMMITTED_MIN,
+            cases < CASES || committed.get() >= least,
             "only {} commands in {cases} histories",
             committed.get()
         ),

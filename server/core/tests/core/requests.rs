@@ -26,7 +26,7 @@ use crate::common::put_k;
 
 use crate::common;
 
-fn open(store: &Arc<MemStore>) -> State {
+pub(crate) fn open(store: &Arc<MemStore>) -> State {
     State::open(Arc::clone(store) as Arc<dyn CheckpointStore>, Options::DEFAULT).expect("opens")
 }
 
@@ -37,6 +37,11 @@ fn checkpointed(state: &mut State, store: &Arc<MemStore>) -> State {
 
 /// The state of a member that received this state.
 fn received(state: &mut State) -> State {
+    open(&sent(state))
+}
+
+/// The store of that member.
+pub(crate) fn sent(state: &mut State) -> Arc<MemStore> {
     state.publish();
     let mut capture = state.capture();
     let (mut header, mut rows, mut blocks) = (None, Vec::new(), Vec::new());
@@ -52,7 +57,7 @@ fn received(state: &mut State) -> State {
     let meta = Meta { blocks: blocks.len() as u64, rows: rows.len() as u64, ..meta };
     let store = Arc::new(MemStore::new());
     store.commit(&Checkpoint { meta, blocks, rows, freed: Vec::new() }).expect("commits");
-    open(&store)
+    store
 }
 
 fn id(client: u64, sequence: u64) -> RequestId {

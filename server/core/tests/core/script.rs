@@ -227,6 +227,7 @@ fn put(args: &mut ArgumentConsumer<'_>) -> Outcome<Put> {
         prev_kv: args.lookup_parse("prev")?.unwrap_or(false),
         ignore_value: args.lookup_parse("ignore_value")?.unwrap_or(false),
         ignore_lease: args.lookup_parse("ignore_lease")?.unwrap_or(false),
+        compressed: None,
     })
 }
 
@@ -324,6 +325,7 @@ fn parse_op(words: &[&str]) -> Outcome<TxnOp> {
             prev_kv: false,
             ignore_value: rest.is_empty(),
             ignore_lease: false,
+            compressed: None,
         })),
         ["get", key, rest @ ..] => {
             let range = KeyRange::new(bytes(key), end(rest.first()));

@@ -12,6 +12,7 @@ use kvd_core::view::{View, record_key};
 
 use crate::bbolt::KEY_BYTES_MAX;
 use crate::message::{encode_alarm, encode_role, encode_user};
+use crate::storage_version;
 
 /// The entries of one bucket.
 pub(super) type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -24,6 +25,9 @@ pub(super) const VOTERS: &[u8] = b"confState";
 pub(super) const VERSION: &[u8] = b"clusterVersion";
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
+
+/// The format that the database names. It is the one that members report; etcd 3.4 and 3.5 ignore it.
+const STORAGE_VERSION: &[u8] = b"3.6.0";
 
 /// The entries of this bucket.
 ///
@@ -78,6 +82,7 @@ fn meta(view: &View) -> Entries {
     let mut entries = Entries::from([
         (INDEX.to_vec(), at.index.0.to_be_bytes().to_vec()),
         (TERM.to_vec(), at.term.0.to_be_bytes().to_vec()),
+        (storage_version::VERSION.to_vec(), STORAGE_VERSION.to_vec()),
         (VOTERS.to_vec(), voters_text(&view.membership().1)),
     ]);
     if let Some(main) = view.compacted() {

@@ -136,7 +136,15 @@ fn command(kind: u32, body: Bytes) -> Result<Option<Command>, DecodeError> {
 fn put(body: Bytes) -> Result<Put, DecodeError> {
     let pb::PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = parse(body)?;
     let key = non_empty(key)?;
-    Ok(Put { key, value, lease: LeaseId(lease), prev_kv, ignore_value, ignore_lease })
+    Ok(Put {
+        key,
+        value,
+        lease: LeaseId(lease),
+        prev_kv,
+        ignore_value,
+        ignore_lease,
+        compressed: None,
+    })
 }
 
 fn delete_range(body: Bytes) -> Result<DeleteRange, DecodeError> {

@@ -27,7 +27,15 @@ fn state() -> State {
     let put = |key: &'static str| {
         let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"value"));
         let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
-        Command::Put(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
+        Command::Put(Put {
+            key,
+            value,
+            lease,
+            prev_kv,
+            ignore_value,
+            ignore_lease,
+            compressed: None,
+        })
     };
     let grant = Command::LeaseGrant(LeaseGrant { id: lease, ttl_seconds: 60 });
     for (index, command) in (1..).zip([grant, put("a"), put("b"), put("a"), put("c")]) {

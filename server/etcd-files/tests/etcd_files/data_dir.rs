@@ -71,6 +71,7 @@ fn database(puts: u64) -> Vec<u8> {
             prev_kv: false,
             ignore_value: false,
             ignore_lease: false,
+            compressed: None,
         });
         let proposal = Some(encode_proposal(&Proposal::internal(put)));
         let log_id = LogId { index: Index(index), ..LogId::default() };
@@ -118,7 +119,10 @@ fn a_long_log_continues_the_database() {
     let expected = 5 * VALUE_BYTES + 4 * OLD_BYTES;
     assert!((expected..expected + 1_000).contains(&bytes), "{bytes} bytes");
 
-    // The log compacts what the database has. The new member removes it when it starts.
+    // The log compacts what the database has.
     requests.push(compact(9));
-    assert_eq!(read(folder.path(), &requests, 3), (Revision(10), 5, bytes));
+    let (revision, keys, bytes) = read(folder.path(), &requests, 3);
+    assert_eq!((revision, keys), (Revision(10), 5));
+    let expected = 4 * VALUE_BYTES + 2 * OLD_BYTES;
+    assert!((expected..expected + 1_000).contains(&bytes), "{bytes} bytes");
 }

@@ -32,7 +32,7 @@ impl Forge {
             return entry;
         }
         *armed = None;
-        proposal.command = Command::Put(Put { value, ..put });
+        proposal.command = Command::Put(Put { value, compressed: None, ..put });
         Entry { proposal: Some(encode_proposal(&proposal)), ..entry }
     }
 }

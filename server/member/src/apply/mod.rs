@@ -30,7 +30,7 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::{Applied, Fatal, Hold};
 use kvd_core::snapshot::Capture;
 use kvd_core::state::{CompactProgress, State};
-use kvd_core::view::Sparse;
+use kvd_core::view::{Converted, Sparse};
 use kvd_telemetry::metrics::ApplyMeters;
 use kvd_telemetry::traces::Traces;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -43,8 +43,10 @@ use crate::apply::feed::{Changes, Feed};
 use crate::apply::lease_clock::LeaseClock;
 use crate::apply::state_samples::Samples;
 use crate::budget::Budgets;
+use crate::health::disk::Stopwatch;
 use crate::limits::{
-    APPLY_SLICE_ENTRIES, CHECKPOINT_BYTES, UNSEALED_BYTES_MAX, UNSEALED_BYTES_URGENT,
+    APPLY_SLICE_ENTRIES, BRIEF_ANSWER_BYTES, CHECKPOINT_BYTES, SPARE_ANSWER_KEYS,
+    UNSEALED_BYTES_MAX, UNSEALED_BYTES_TRICKLE, UNSEALED_BYTES_URGENT,
     UNSEALED_BYTES_WITHIN_BATCH_MAX,
 };
 use crate::threads::{Threads, Worker, drop_aside, serve_queue};
@@ -52,10 +54,15 @@ use crate::threads::{Threads, Worker, drop_aside, serve_queue};
 /// How much work may wait for the applier. openraft has one batch in flight; checkpoints and ticks are few.
 const QUEUE: usize = 64;
 
-/// Answers the proposer of one entry.
-pub(crate) type Reply = Box<dyn FnOnce(Applied) + Send>;
+/// Takes the answer of one entry.
+pub(crate) enum Reply {
+    /// This member proposed the entry, as the leader.
+    Proposer(Box<dyn FnOnce(Applied) + Send>),
+    /// This member forwarded the entry. It needs this answer only if the leader's does not arrive.
+    Spare(Box<dyn FnOnce(Applied) + Send>),
+}
 
-/// Committed entries, in order; with a reply if they were proposed here.
+/// Committed entries, in order; with a reply if their answer is awaited here.
 type Committed = VecDeque<(Entry, Option<Reply>)>;
 
 /// Why the applier did not do what was requested.
@@ -75,6 +82,14 @@ pub enum ApplyError {
     NotCompacted(Revision),
 }
 
+/// Blocks that were read on another thread, and that smaller ones will replace.
+pub(crate) enum Repack {
+    /// Without the records that compaction has removed.
+    Sparse(Sparse),
+    /// With compressed values.
+    Converted(Converted),
+}
+
 /// Requests to the applier.
 pub(crate) enum Work {
     /// Apply committed entries, in order.
@@ -83,8 +98,8 @@ pub(crate) enum Work {
     Checkpoint(oneshot::Sender<Option<Meta>>),
     /// A checkpoint of the state with this generation became durable.
     Durable(u64, Meta),
-    /// Repack sparse blocks.
-    Merge(u64, Sparse, oneshot::Sender<Result<bool, ApplyError>>),
+    /// Replace blocks of the state with this generation.
+    Repack(u64, Repack, oneshot::Sender<Result<bool, ApplyError>>),
     /// Capture the state at this moment, to be sent elsewhere.
     Capture(oneshot::Sender<Capture>),
     /// Replace the state by one received as a snapshot, under this generation.
@@ -103,6 +118,7 @@ pub(crate) struct Applier {
     feed: Feed,
     samples: Samples,
     pins: Pins,
+    stopwatch: Stopwatch,
     #[cfg(any(test, feature = "testing"))]
     forge: forge::Forge,
 }
@@ -119,6 +135,8 @@ pub(crate) struct Followers {
     pub(crate) traces: Traces,
     /// Counts the memory of answers.
     pub(crate) budgets: Arc<Budgets>,
+    /// Runs while consensus waits for the applier's thread.
+    pub(crate) stopwatch: Stopwatch,
 }
 
 #[cfg(test)]
@@ -131,6 +149,7 @@ impl Followers {
             meters: kvd_telemetry::metrics::Meters::default().apply,
             traces: Traces::default(),
             budgets: Budgets::for_tests(),
+            stopwatch: Stopwatch::default(),
         }
     }
 }
@@ -150,7 +169,7 @@ impl Applier {
         fatal: Box<dyn Fn(Arc<Fatal>) + Send>,
         followers: Followers,
     ) -> std::io::Result<Self> {
-        let Followers { leases, samples, meters, traces, budgets } = followers;
+        let Followers { leases, samples, meters, traces, budgets, stopwatch } = followers;
         let published = Published::new(state.publish());
         leases.load(&published.view());
         let (queue, work) = mpsc::channel(QUEUE);
@@ -190,6 +209,7 @@ impl Applier {
             feed,
             samples,
             pins,
+            stopwatch,
             #[cfg(any(test, feature = "testing"))]
             forge,
         })
@@ -249,17 +269,25 @@ impl Worker<Work> for ApplyWorker {
                 );
                 self.state.checkpointed(&meta);
                 self.checkpoint_in_flight = false;
-                if self.held.is_some() {
+                if self.held.is_some() || self.budgets.unsealed.is_narrow() {
                     self.checkpoint();
                 }
                 self.go_on();
             }
             Work::Durable(..) => {}
-            Work::Merge(generation, _, done) if generation != self.generation => {
+            Work::Repack(generation, _, done) if generation != self.generation => {
                 let _asker_gone = done.send(Err(ApplyError::Replaced));
             }
-            Work::Merge(_, sparse, done) => {
-                let merged = self.state.merge(sparse).map_err(|error| self.end(error));
+            Work::Repack(_, blocks, done) => {
+                let merged = match blocks {
+                    Repack::Sparse(sparse) => {
+                        self.state.merge(sparse).map_err(|error| self.end(error))
+                    }
+                    Repack::Converted(converted) => {
+                        self.state.convert(converted);
+                        Ok(())
+                    }
+                };
                 let is_due = self.state.is_full() || self.is_checkpoint_due();
                 let _asker_gone = done.send(merged.map(|()| is_due));
             }
@@ -279,6 +307,7 @@ impl Worker<Work> for ApplyWorker {
                 self.feed.push(revision, None);
                 // Freeing its index and its store takes a while.
                 drop_aside(self.threads, replaced);
+                self.heed_backlog();
                 self.go_on();
                 let _openraft_gone = done.send(());
             }
@@ -301,6 +330,7 @@ impl Worker<Work> for ApplyWorker {
                 self.checkpoint().is_some()
             }
             Ok(progress) => {
+                self.meters.compacted(self.state.take_swept_records());
                 let goes_on = progress == CompactProgress::More;
                 if self.pins.released(goes_on) && !goes_on {
                     // Publishes how much is alive now: there may be no write for a while, perhaps for want of room.
@@ -346,13 +376,18 @@ impl ApplyWorker {
     }
 
     /// Applies an entry. An answer is built only if a client waits for it, and only within the memory that is free.
-    fn apply_one(&mut self, entry: &Entry, is_awaited: bool) -> Result<Applied, Fatal> {
-        if !is_awaited {
-            return self.state.apply_within(entry, None);
-        }
+    fn apply_one(&mut self, entry: &Entry, reply: Option<&Reply>) -> Result<Applied, Fatal> {
+        let limit = match reply {
+            None => return self.state.apply_within(entry, None),
+            // Twice the proposer's limits, because the state may have grown since.
+            Some(Reply::Proposer(_)) => {
+                Cost { keys: 2 * Cost::TXN.keys, work: 2 * Cost::TXN.work, ..Cost::ANY }
+            }
+            Some(Reply::Spare(_)) => {
+                Cost { keys: SPARE_ANSWER_KEYS, ..Cost::TXN }.with_memory(BRIEF_ANSWER_BYTES)
+            }
+        };
         let committed = &self.budgets.committed;
-        // Twice the proposer's limits, because the state may have grown since.
-        let limit = Cost { keys: 2 * Cost::TXN.keys, work: 2 * Cost::TXN.work, ..Cost::ANY };
         let limit = limit.with_memory(committed.free_bytes());
         let mut applied = self.state.apply_within(entry, Some(limit))?;
         match committed.try_take(applied.answer_bytes()) {
@@ -392,7 +427,7 @@ impl ApplyWorker {
                 let entry = self.forge.pass(entry);
                 let _steps = self.traces.steps("apply", &entry.proposal);
                 let begun = std::time::Instant::now();
-                let mut applied = self.apply_one(&entry, reply.is_some())?;
+                let mut applied = self.apply_one(&entry, reply.as_ref())?;
                 self.meters.applied(entry.proposal.as_ref(), &applied, begun.elapsed());
                 self.samples.note(&self.state);
                 let events = std::mem::take(&mut applied.events);
@@ -401,8 +436,8 @@ impl ApplyWorker {
                     _ if applied.changed.keys() > 0 => revisions = None,
                     _ => {}
                 }
-                // An entry whose answer is awaited here was proposed here.
-                leases.extend(applied.leases.drain(..).map(|change| (change, reply.is_some())));
+                let proposed_here = matches!(reply, Some(Reply::Proposer(_)));
+                leases.extend(applied.leases.drain(..).map(|change| (change, proposed_here)));
                 answers.extend(reply.map(|reply| (reply, applied)));
             }
             if entries.len() == left {
@@ -411,7 +446,7 @@ impl ApplyWorker {
             self.leases.follow(leases.drain(..));
             self.publish(revisions);
             self.meters.visible(slice_begun.elapsed());
-            for (reply, applied) in answers.drain(..) {
+            for (Reply::Proposer(reply) | Reply::Spare(reply), applied) in answers.drain(..) {
                 debug_assert!(
                     self.is_visible(applied.log_id.index),
                     "an answer comes before its View"
@@ -419,7 +454,7 @@ impl ApplyWorker {
                 reply(applied);
             }
         }
-        self.hurry_if_urgent();
+        self.heed_backlog();
         Ok(())
     }
 
@@ -461,11 +496,13 @@ impl ApplyWorker {
         self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_MAX
     }
 
-    /// Ends the pauses of the checkpoint in flight, if entries would soon have to wait for it.
-    fn hurry_if_urgent(&self) {
-        if self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_URGENT {
+    /// As changes pile up behind the checkpoint in flight, first ends its pauses, and then holds this member's clients back.
+    fn heed_backlog(&self) {
+        let backlog = if self.checkpoint_in_flight { self.state.unsealed_bytes() } else { 0 };
+        if backlog >= UNSEALED_BYTES_URGENT {
             self.state.hurry_checkpoint();
         }
+        self.budgets.unsealed.set_narrow(backlog >= UNSEALED_BYTES_TRICKLE);
     }
 
     fn is_checkpoint_due(&self) -> bool {
@@ -488,7 +525,7 @@ impl ApplyWorker {
         let meta = checkpoint.meta.clone();
         self.checkpoint_in_flight = true;
         (self.send_checkpoint)(self.generation, checkpoint);
-        self.hurry_if_urgent();
+        self.heed_backlog();
         Some(meta)
     }
 }

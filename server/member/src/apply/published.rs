@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kvd_core::ids::{Index, LogId};
+use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::View;
 use tokio::sync::oneshot;
@@ -51,6 +51,12 @@ impl Published {
                 sweep_at: SWEEP_LEAST,
             })),
         }
+    }
+
+    /// A member's name; empty until the member has published it.
+    pub(crate) fn name_of(&self, member: MemberId) -> String {
+        let view = self.view();
+        view.members().present.get(&member).map(|member| member.name.clone()).unwrap_or_default()
     }
 
     /// The newest View.

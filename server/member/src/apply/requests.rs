@@ -4,11 +4,10 @@ use kvd_core::checkpoint::Meta;
 use kvd_core::command::Entry;
 use kvd_core::snapshot::Capture;
 use kvd_core::state::State;
-use kvd_core::view::Sparse;
 use tokio::sync::oneshot;
 
 use super::pins::Pins;
-use super::{Applier, ApplyError, Published, Reply, Work};
+use super::{Applier, ApplyError, Published, Repack, Reply, Work};
 use crate::apply::feed::Feed;
 use crate::apply::state_samples::Samples;
 
@@ -48,7 +47,10 @@ impl Applier {
         if self.apply_at_once(&mut entries)? {
             return Ok(());
         }
-        self.ask(|done| Work::Entries(entries, done)).await?
+        self.stopwatch.start();
+        let applied = self.ask(|done| Work::Entries(entries, done)).await;
+        self.stopwatch.stop();
+        applied?
     }
 
     /// Requests a checkpoint. Returns its meta once it was handed over, or `None` if another one is in flight.
@@ -61,10 +63,10 @@ impl Applier {
         self.send(Work::Durable(generation, meta)).await
     }
 
-    /// Repacks sparse blocks of the state with this generation; returns whether a checkpoint must come before the next
+    /// Repacks blocks of the state with this generation; returns whether a checkpoint must come before the next
     /// call. Another state has other blocks, perhaps under the same names.
-    pub(crate) async fn merge(&self, generation: u64, sparse: Sparse) -> Result<bool, ApplyError> {
-        self.ask(|done| Work::Merge(generation, sparse, done)).await?
+    pub(crate) async fn repack(&self, generation: u64, blocks: Repack) -> Result<bool, ApplyError> {
+        self.ask(|done| Work::Repack(generation, blocks, done)).await?
     }
 
     /// Captures the state at this moment, to be sent elsewhere.

@@ -20,6 +20,7 @@ use crate::limits::STATE_SAMPLES_KEPT;
 struct Scene {
     applier: Applier,
     store: Arc<MemStore>,
+    budgets: Arc<Budgets>,
     checkpoints: std::sync::mpsc::Receiver<(u64, Checkpoint)>,
     reasons: std::sync::mpsc::Receiver<Arc<Fatal>>,
 }
@@ -37,10 +38,11 @@ fn scene(entries_max: u64) -> Scene {
     let store = Arc::new(MemStore::new());
     let state = State::open(Arc::clone(&store) as _, Options::DEFAULT).unwrap();
     let followers = Followers::for_tests();
+    let budgets = Arc::clone(&followers.budgets);
     let applier =
         Applier::start(Threads::Os, state, send, Rhythm::alone(entries_max), fatal, followers)
             .unwrap();
-    Scene { applier, store, checkpoints, reasons }
+    Scene { applier, store, budgets, checkpoints, reasons }
 }
 
 fn entry(index: u64, proposal: Option<&'static [u8]>) -> (Entry, Option<Reply>) {
@@ -96,7 +98,15 @@ async fn a_sample_is_taken_at_every_index_that_is_due() {
 
 fn put() -> Put {
     let (key, value, lease) = (Bytes::from("k"), Bytes::from("v"), LeaseId(0));
-    Put { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }
+    Put {
+        key,
+        value,
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+        compressed: None,
+    }
 }
 
 /// Kubernetes' update.
@@ -113,7 +123,8 @@ async fn applied_here(scene: &Scene, commands: &[Command]) -> usize {
     let batch = (1..).zip(commands).map(|(index, command)| {
         let proposal = Some(encode_proposal(&Proposal::internal(command.clone())));
         let tell = tell.clone();
-        let reply: Reply = Box::new(move |_| tell.send(std::thread::current().id()).unwrap());
+        let reply =
+            Reply::Proposer(Box::new(move |_| tell.send(std::thread::current().id()).unwrap()));
         (Entry { proposal, ..entry(index, None).0 }, Some(reply))
     });
     scene.applier.apply(batch.collect()).await.unwrap();
@@ -179,6 +190,8 @@ async fn a_slow_checkpoint_is_hurried_before_writes_must_wait_for_it() {
         scene.applier.apply(vec![large_entry(megabytes)]).await.unwrap();
         let is_urgent = megabytes << 20 >= UNSEALED_BYTES_URGENT;
         assert_eq!(scene.store.hurried(), is_urgent.then_some(1), "{megabytes} MiB");
+        let is_overdue = megabytes << 20 >= UNSEALED_BYTES_TRICKLE;
+        assert_eq!(scene.budgets.unsealed.is_narrow(), is_overdue, "{megabytes} MiB");
     }
     assert_eq!(scene.store.hurried(), Some(1));
 }

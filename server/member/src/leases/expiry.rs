@@ -2,7 +2,7 @@
 //!
 //! Each lease is ended by its own entry, so that no entry deletes the keys of several leases. A majority confirms
 //! leadership first, and each entry is written only under the confirmed leadership, so a leader that was paused ends
-//! nothing. The entries are paced, so that a hundred thousand leases that expire together do not delay clients. Time
+//! nothing. The entries are proposed in batches, one batch at a time, so that clients' writes come in between. Time
 //! without a leader does not count, because clients could not renew.
 //!
 //! While this cluster follows another one, expired leases are renewed instead.
@@ -16,8 +16,8 @@ use kvd_core::ids::LeaseId;
 use kvd_core::lease::deadlines::Overdue;
 use tokio::time::{Instant, sleep_until};
 
+use super::pace::{Pace, fitting};
 use super::{LOOK, Leases};
-use crate::limits::{LEASE_EXPIRIES_IN_FLIGHT, LEASE_EXPIRIES_PER_PASS, LEASE_EXPIRY_PACE};
 use crate::migration::HOLD;
 use crate::raft::Leadership;
 
@@ -25,10 +25,10 @@ impl Leases {
     /// Ends leases until this member's state turns out to be wrong: a wrong state must not end leases.
     pub(crate) async fn end_expired(self: Arc<Self>) {
         let ends = async {
-            let mut led = Instant::now();
+            let (mut led, mut pace) = (Instant::now(), Pace::new());
             loop {
                 self.until_one_is_due(&mut led).await;
-                if self.end_some().await {
+                if self.end_batch(&mut pace).await {
                     led = Instant::now();
                 }
             }
@@ -75,20 +75,22 @@ impl Leases {
         leadership.leader == self.parts.raft.own_id()
     }
 
-    /// Ends some expired leases. Returns whether this member led all the time. Leases that could not be ended are tried
-    /// again after a while.
-    async fn end_some(&self) -> bool {
+    /// Ends a batch of expired leases. Returns whether this member led all the time. Leases that could not be ended are
+    /// tried again after a while.
+    async fn end_batch(&self, pace: &mut Pace) -> bool {
         let Some(leadership) = self.parts.raft.own_leadership() else {
             return false;
         };
         // Leadership is confirmed before any lease is taken, because entries applied meanwhile may have renewed some. A
-        // lease that was taken is offered again only after seconds.
+        // lease that was taken is offered again only after seconds. The confirmation also waits its turn on the thread
+        // that serves clients and watchers, so batches slow down while that thread is busy.
         let Ok(Some(view)) = self.confirm(leadership).await else {
             tracing::debug!("leases are not ended: leadership was not confirmed");
             tokio::time::sleep(LOOK).await;
             return false;
         };
-        let mut overdue = self.parts.clock.take_overdue(LEASE_EXPIRIES_PER_PASS);
+        let mut overdue = self.parts.clock.take_overdue(pace.leases());
+        let (taken, begun) = (overdue.len(), Instant::now());
         if view.lease_terms(HOLD).is_some() {
             let held = overdue.extract_if(.., |overdue| overdue.id != HOLD);
             let ids: Vec<_> = held.map(|overdue| overdue.id).collect();
@@ -96,15 +98,18 @@ impl Leases {
                 return false;
             }
         }
-        for some in overdue.chunks(LEASE_EXPIRIES_IN_FLIGHT) {
-            let begun = Instant::now();
+        let mut rest = &overdue[..];
+        while !rest.is_empty() {
+            let some;
+            (some, rest) = rest.split_at(fitting(rest, |lease| view.lease_answer_bytes(lease.id)));
+            // Consensus appends the proposals that wait together in one step.
             let ends = some.iter().map(|overdue| self.end(leadership, *overdue));
             if join_all(ends).await.contains(&false) {
                 return false;
             }
-            if some.len() == LEASE_EXPIRIES_IN_FLIGHT {
-                sleep_until(begun + LEASE_EXPIRY_PACE).await;
-            }
+        }
+        if taken > 0 {
+            pace.note(taken, begun.elapsed());
         }
         true
     }

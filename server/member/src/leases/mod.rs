@@ -4,6 +4,7 @@
 //! times out. This is harmless: renewing a lease twice has the same effect as renewing it once.
 
 mod expiry;
+mod pace;
 mod remaining;
 mod renewals;
 mod to_leader;

@@ -37,12 +37,13 @@ pub(super) async fn survivors(
     survivors
 }
 
-/// A member that does not respond may only be paused for a moment, unless its host refuses connections.
+/// A member that does not respond may only be paused for a moment, unless its host refuses connections. One that has
+/// lost its log responds, but cannot be part of a quorum.
 async fn responds(peers: &Peers, id: MemberId, urls: &[String]) -> bool {
     let end = Instant::now() + LOST_AFTER;
     loop {
-        if peers.greet(id, urls, GREETING).await.is_ok() {
-            return true;
+        if let Ok(reply) = peers.greet(id, urls, GREETING).await {
+            return !reply.repairs_log;
         }
         if Instant::now() >= end || peers.is_gone(id).await {
             return false;

@@ -6,12 +6,13 @@ use kvd_config::ConfigError;
 use kvd_core::checkpoint::StoreError;
 use kvd_core::excess::Excess;
 use kvd_core::ids::{ClusterId, Index, LogId, MemberId};
-use kvd_storage::datadir::DataDirError;
+use kvd_storage::datadir::{DataDirError, LogFlaw};
 use kvd_storage::log::LogError;
 use thiserror::Error;
 
 use crate::node::AssemblyError;
 use crate::peer::identity::PROTOCOL;
+use crate::peer::line::PERMANENTLY_REMOVED;
 use crate::raft::UnreadableLog;
 
 /// Why a member does not start.
@@ -30,7 +31,7 @@ pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The log cannot be opened or read.
-    #[error("{0}{remedy}", remedy = remedy(.0))]
+    #[error("{0}")]
     Log(LogError),
     /// An entry or the vote in the log cannot be read.
     #[error("{0}")]
@@ -52,17 +53,6 @@ pub enum StartError {
     Stopped,
 }
 
-/// Nothing in the data directory needs a remedy if the device or the program is at fault.
-fn remedy(error: &LogError) -> &'static str {
-    match error {
-        LogError::Damaged { .. } | LogError::Missing { .. } | LogError::Record => {
-            ": keep the data directory for an examination and restore it from a backup, or remove the member from \
-             the cluster and add it anew"
-        }
-        _ => "",
-    }
-}
-
 /// Why it is not safe for a member to start.
 #[derive(Clone, Debug, Error)]
 pub enum Refusal {
@@ -71,16 +61,19 @@ pub enum Refusal {
     Misfit(Misfit),
     /// The member was removed.
     #[error(
-        "member {0} was removed from the cluster for good: to take part again it needs an empty data directory and a \
-         new id from `member add`"
+        "{PERMANENTLY_REMOVED}: to take part again, member {0} needs an empty data directory and a new id from \
+         `member add`"
     )]
     Removed(MemberId),
-    /// The log has not even a vote, but there is a checkpoint at this index.
+    /// The log is lost, and `--force-new-cluster` would remove the members that can repair it.
     #[error(
-        "the log is missing beside a checkpoint at index {0}: restore the data directory from a backup, or remove the \
-         member from the cluster and add it anew"
+        "{0}, and --force-new-cluster needs an intact log: start without the flag, and this member repairs its log from \
+         the others; if they have no quorum, give the flag to a member with an intact log, or restore a backup"
     )]
-    LogMissing(Index),
+    ForcedWithoutLog(Loss),
+    /// The log is lost, and the member is the only one.
+    #[error("{0}, and there is no peer to repair it from: {remedy}", remedy = .0.remedy())]
+    LogLost(Loss),
     /// The log is empty, and the flags would found another cluster than the directory's.
     #[error(
         "this data directory belongs to cluster {own}, which has no entries yet, and the flags describe cluster \
@@ -104,7 +97,7 @@ pub enum Refusal {
         /// Its major version of the protocol.
         major: u32,
     },
-    /// The log is empty, but the others know that this member has taken part.
+    /// The log is empty, but the others know this member by another data directory.
     #[error(
         "member {0} has already been bootstrapped, but its log is empty: restore the data directory, or remove the \
          member from the cluster and add it anew"
@@ -116,19 +109,6 @@ pub enum Refusal {
          restore a backup, with `kvctl snapshot restore`"
     )]
     NoState(Lack),
-    /// The log lacks the entry of the member's own checkpoint.
-    #[error(
-        "the log has lost its end: it ends with entry {last}, but had entry {applied} when the last checkpoint was \
-         written; what this member acknowledged may be gone, so it may not take part again: replace it, with `kvctl \
-         member replace`, or remove it from the cluster and add it anew; if no other member has its data, start it \
-         once with --force-new-cluster"
-    )]
-    LogLostEnd {
-        /// The last entry of the log.
-        last: LogId,
-        /// The entry of the checkpoint.
-        applied: LogId,
-    },
     /// `--force-new-cluster` was given, but these members are a quorum together with this one.
     #[error(
         "--force-new-cluster is for a cluster that lost its quorum, but {} still run: start without it, or stop them \
@@ -163,11 +143,12 @@ pub enum Misfit {
         "this member was added to cluster {0}, which runs already: start it with --initial-cluster-state=existing"
     )]
     Added(ClusterId),
-    /// The flags would found a cluster of members that have one.
+    /// The flags would found a cluster of members that have one, with the same token.
     #[error(
         "the members that --initial-cluster names belong to cluster {running} already, but the flags describe a new \
          cluster {described}: to join, add this member with `kvctl member add` and start it with \
-         --initial-cluster-state=existing; else correct --initial-cluster or --initial-cluster-token"
+         --initial-cluster-state=existing; else correct --initial-cluster, or give a new cluster a new \
+         --initial-cluster-token"
     )]
     Founded {
         /// The cluster of the named members.
@@ -204,6 +185,54 @@ pub enum Misfit {
     },
 }
 
+/// Why a log cannot be used. Entries that the member acknowledged may be gone with it, and its vote.
+#[derive(Clone, Debug, Error)]
+pub enum Loss {
+    /// A file failed a check, for this reason.
+    #[error("{0}")]
+    Damaged(String),
+    /// The member has taken part in its cluster, but the log has not even a vote.
+    #[error("the log is missing")]
+    Missing,
+    /// The log lacks the entry of the member's own checkpoint.
+    #[error(
+        "the log has lost its end: it ends with entry {last}, but had entry {applied} at the last checkpoint"
+    )]
+    End {
+        /// The last entry of the log.
+        last: LogId,
+        /// The entry of the checkpoint.
+        applied: LogId,
+    },
+}
+
+impl Loss {
+    /// The remedy for a member without peers.
+    fn remedy(&self) -> &'static str {
+        match self {
+            Self::Damaged(_) => {
+                "move the data directory away and restore a backup, with `kvctl snapshot restore`"
+            }
+            Self::Missing => {
+                "if it was moved, name its directory with --wal-dir; otherwise move the data directory away and restore \
+                 a backup, with `kvctl snapshot restore`"
+            }
+            Self::End { .. } => {
+                "restore a backup, or start once with --force-new-cluster to continue with the remaining data"
+            }
+        }
+    }
+}
+
+impl From<LogFlaw> for Loss {
+    fn from(flaw: LogFlaw) -> Self {
+        match flaw {
+            LogFlaw::Missing => Self::Missing,
+            LogFlaw::Damaged(what) => Self::Damaged(what),
+        }
+    }
+}
+
 /// Why the state in a data directory cannot be used.
 #[derive(Clone, Debug, Error)]
 pub enum Lack {
@@ -213,6 +242,9 @@ pub enum Lack {
     /// Its store failed a check, for this reason.
     #[error("{0}")]
     Broken(String),
+    /// The entries that follow it were lost.
+    #[error("the log after it was lost")]
+    LogLost,
     /// The entries that follow it were purged.
     #[error("the checkpoint is at {applied}, but the log begins after {purged}")]
     Behind {

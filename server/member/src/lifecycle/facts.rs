@@ -10,7 +10,7 @@ use kvd_proto::peer::HelloReply;
 use kvd_storage::datadir::{Identity, Markers};
 use kvd_storage::log::Vote;
 
-use super::error::Misfit;
+use super::error::{Loss, Misfit};
 
 /// Members with their peer URLs.
 pub(super) type Members = BTreeMap<MemberId, Vec<String>>;
@@ -58,12 +58,16 @@ pub(super) struct Facts {
     /// The ids that the member is to have, or why its flags give it none.
     pub(super) ids: Option<Result<Ids, Misfit>>,
 
+    /// Why the log cannot be opened, if it is damaged or missing.
+    pub(super) unopened: Option<Loss>,
     /// The log and the checkpoints, as they were found.
     pub(super) opened: Option<Opened>,
     /// The state in the live store.
     pub(super) state: StateFacts,
     /// The responses of the other founders to a member with an empty log.
     pub(super) greetings: Option<Vec<HelloReply>>,
+    /// The wait for the others to go on without this member, after the loss of its log.
+    pub(super) wait: Option<Wait>,
     /// The search for a usable state.
     pub(super) search: Option<Search>,
     /// Whether the log has the last entry that the state has applied, or begins after it.
@@ -96,7 +100,7 @@ pub struct Ids {
     pub members: Members,
 }
 
-/// The log and the checkpoints before this start changed them.
+/// The log and the checkpoints before this start changed them, except that a repair begins a new log.
 #[derive(Debug, Default)]
 pub(super) struct Opened {
     /// The last entry of the log; `None` if it never had one.
@@ -121,6 +125,23 @@ pub(super) struct StateFacts {
     pub(super) has_removal: bool,
     /// Whether this start has put it in the place of the state that it found.
     pub(super) is_replacement: bool,
+}
+
+/// The progress of a member that has lost its log. All of it happened while this process ran, so without this member.
+#[derive(Debug, Default)]
+pub(super) struct Wait {
+    /// All members that this one has heard of, including itself.
+    pub(super) members: Members,
+    /// This member's peer URLs, if another process responds there as this member.
+    pub(super) twin: Option<String>,
+    /// Whether this member was removed.
+    pub(super) is_removed: bool,
+    /// The first entry that the others have committed on its request.
+    pub(super) first: Option<LogId>,
+    /// The newest such entry, until its leader was asked to end its term.
+    pub(super) newest: Option<LogId>,
+    /// Whether that leader responded that this member has no vote.
+    pub(super) is_learner: bool,
 }
 
 /// The progress of a member that needs another state.

@@ -1,6 +1,6 @@
 //! Fetches the state of another member, for a member whose own state cannot be used.
 
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
 use kvd_core::ids::{ClusterId, Index, MemberId};
 use kvd_core::state::State;
 use kvd_proto::peer::FetchStateRequest;
@@ -91,7 +91,11 @@ impl Fetcher<'_> {
         let mut client = self.peers.client(id, urls, Lane::Snapshots);
         let request = self.peers.request(id, FetchStateRequest { index_min: index_min.0 });
         let stream = client.fetch_state(request).await?.into_inner();
-        let chunks = stream.map(|chunk| chunk.map(|chunk| chunk.data));
+        let received_bytes = self.peers.meters().with(id).received;
+        let chunks = stream.map_ok(move |chunk| {
+            received_bytes.inc_by(chunk.data.len() as u64);
+            chunk.data
+        });
         let received = self.installer.receive(Box::pin(chunks), None).await?;
         let switched = self.readers.run(move || received.into_live_state()).await;
         Ok(switched.ok_or(SnapshotError::Stopping)??)

@@ -6,9 +6,9 @@ use std::path::Path;
 use kvd_config::{Config, ConfigError};
 use kvd_core::ids::Incarnation;
 use kvd_core::member_id;
-use kvd_storage::datadir::{DataDir, Identity};
+use kvd_storage::datadir::{DataDir, Identity, LogFlaw, Marker, Repair};
 
-use super::error::{Misfit, StartError};
+use super::error::{Loss, Misfit, StartError};
 use super::facts::{Facts, Flags, Ids};
 use super::plan::{Identify, Plan, plan};
 use super::{join, log};
@@ -78,7 +78,11 @@ pub async fn identify(
             Plan::Identify(step) => step,
             Plan::Refuse(refusal) => return Err(refusal.into()),
             Plan::Open { own, ids, discards_state } => {
-                data_dir.keep_log_in(wal)?;
+                // A repair begins a new log.
+                let is_expected =
+                    |flaw: &_| *flaw == LogFlaw::Missing && facts.markers.repair.is_some();
+                let flaw = data_dir.resume_log_in(wal)?.filter(|flaw| !is_expected(flaw));
+                facts.unopened = flaw.map(Loss::from);
                 if discards_state && let Some(kept) = data_dir.set_aside()? {
                     tracing::warn!(?kept, "a state that differed from the majority's is set aside");
                 }
@@ -121,15 +125,22 @@ pub async fn identify(
                 data_dir.create(Identity { cluster, member, incarnation })?;
                 facts.took_part = Some(false);
             }
+            Identify::SetLogAside(entry) => {
+                if let Some(kept) = data_dir.set_log_aside(wal, entry.index)? {
+                    tracing::warn!(?kept, "the damaged log is set aside");
+                }
+                let repair = Repair { entry, is_set_aside: true };
+                data_dir.markers().write(&Marker::Repair(Some(repair)))?;
+            }
         }
     }
 }
 
 async fn derive(initial: &InitialCluster) -> Result<Ids, Misfit> {
     (initial.verify)().map_err(Misfit::Flags)?;
-    let described = initial.founder.cluster_id;
-    join::ensure_not_founded(&initial.dialer, &initial.named, &initial.own_urls, described).await?;
-    Ok(initial.founder.clone())
+    let InitialCluster { dialer, named, own_urls, founder, .. } = initial;
+    join::ensure_not_founded(dialer, named, own_urls, founder).await?;
+    Ok(founder.clone())
 }
 
 async fn request(initial: &InitialCluster) -> Result<Ids, Misfit> {

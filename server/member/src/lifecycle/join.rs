@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::ids::{ClusterId, MemberId};
+use kvd_core::member_id;
 use kvd_proto::peer::{MembersReply, MembersRequest};
 use tokio::time::{Instant, sleep};
 
@@ -36,22 +37,43 @@ pub async fn members_now(
     Some(members.map(|member| (MemberId(member.member_id), member.peer_urls)).collect())
 }
 
-/// Refuses to found a cluster of members that belong to one already. `named` are the members in the flags, `described`
-/// is the cluster that the flags describe.
+/// Refuses to found a cluster of members that belong to one already, unless the flags have a new token. `named` are the
+/// members in the flags, and `founder` has the ids that follow from the flags.
 pub(super) async fn ensure_not_founded(
     dialer: &Dialer,
     named: &BTreeMap<String, Vec<String>>,
     own_urls: &[String],
-    described: ClusterId,
+    founder: &Ids,
 ) -> Result<(), Misfit> {
     let others = named.values().filter(|urls| !is_same(urls, own_urls));
     let replies = join_all(others.map(|urls| ask(dialer, urls))).await.into_iter().flatten();
-    let running = replies.filter(|reply| reply.cluster_id != described.0 && reply.applied > 0);
-    let Some(newest) = running.max_by_key(|reply| reply.applied) else { return Ok(()) };
-    let running = ClusterId(newest.cluster_id);
-    let was_added =
-        newest.members.iter().any(|one| !one.started && is_same(&one.peer_urls, own_urls));
-    Err(if was_added { Misfit::Added(running) } else { Misfit::Founded { running, described } })
+    let running =
+        replies.filter(|reply| reply.cluster_id != founder.cluster_id.0 && reply.applied > 0);
+    let newest = running.max_by_key(|reply| reply.applied);
+    newest.map_or(Ok(()), |newest| may_found_beside(&newest, own_urls, founder))
+}
+
+/// Whether a founder may wait beside the members of another cluster, as it must if a cluster is rebuilt host by host.
+///
+/// A founder's id follows from its URLs and the token. So if that cluster has an id that follows from the flags, the
+/// token is not new, and the operator meant to join.
+fn may_found_beside(
+    other: &MembersReply,
+    own_urls: &[String],
+    founder: &Ids,
+) -> Result<(), Misfit> {
+    let running = ClusterId(other.cluster_id);
+    let ids: Vec<MemberId> = other.members.iter().map(|one| MemberId(one.member_id)).collect();
+    let has_only_founders = member_id::cluster(&ids) == running;
+    let is_awaited =
+        other.members.iter().any(|one| !one.started && is_same(&one.peer_urls, own_urls));
+    if is_awaited && !has_only_founders {
+        Err(Misfit::Added(running))
+    } else if ids.iter().any(|id| founder.members.contains_key(id)) {
+        Err(Misfit::Founded { running, described: founder.cluster_id })
+    } else {
+        Ok(())
+    }
 }
 
 /// Finds this member, by its peer URLs, in a cluster that it was added to; `named` are the members in its flags.
@@ -138,6 +160,43 @@ mod tests {
             cluster_id: 7,
             applied: 1,
             members: members.iter().enumerate().map(info).collect(),
+        }
+    }
+
+    /// `running` has a letter for each member: a capital if it has started, and `+` after one that was added.
+    #[test]
+    fn only_a_new_token_founds_a_cluster_beside_another() {
+        let founders = |names: &str, token| {
+            let named = names.chars().map(|name| (name.to_string(), url(&name.to_string())));
+            member_id::founders(&named.collect(), token)
+        };
+        for (founded, running, flags, token, expected) in [
+            ("abc", "A B C", "abc", "new", "Ok"),
+            ("abc", "A B c", "abc", "mistyped", "Ok"),
+            ("ab", "A B C+", "abc", "new", "Ok"),
+            ("ab", "A B", "abc", "new", "Ok"),
+            ("ab", "A B", "abc", "old", "Err(Founded"),
+            ("abc", "A B c", "ac", "old", "Err(Founded"),
+            ("ab", "A B c+", "abc", "old", "Err(Added"),
+            ("ab", "A B c+", "abc", "forgotten", "Err(Added"),
+        ] {
+            let info = |word: &str| {
+                let name = word[..1].to_lowercase();
+                let token = if word.ends_with('+') { "added" } else { "old" };
+                let member_id = member_id::founding_member(&url(&name), token).0;
+                MemberInfo { member_id, peer_urls: url(&name), started: !word.starts_with(&name) }
+            };
+            let other = MembersReply {
+                cluster_id: member_id::cluster(founders(founded, "old").keys()).0,
+                applied: 1,
+                members: running.split(' ').map(info).collect(),
+            };
+            let members = founders(flags, token);
+            let own = member_id::founding_member(&url("c"), token);
+            let ids =
+                Ids { cluster_id: member_id::cluster(members.keys()), member_id: own, members };
+            let found = format!("{:?}", may_found_beside(&other, &url("c"), &ids));
+            assert!(found.starts_with(expected), "{running}, {flags}, {token}: {found}");
         }
     }
 

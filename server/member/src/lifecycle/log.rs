@@ -2,27 +2,34 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use kvd_core::codec::Format;
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_storage::datadir::{DataDir, FoundLog};
-use kvd_storage::log::{LogError, OnDurable, RaftLog};
+use kvd_storage::log::{LogError, OnDurable, RaftLog, StoredVote};
 use tokio::sync::oneshot;
 
-use super::error::StartError;
+use super::error::{Loss, StartError};
 use crate::config::World;
+use crate::health::Health;
 use crate::raft;
 use crate::threads::log_lane::{self, Random};
+use crate::threads::{Threads, probe};
 
 /// Free bytes for a new FORMAT file, with room for the file system's own needs.
 const FORMAT_BYTES: u64 = 1 << 20;
 
-/// Opens the log, and starts its writer.
-pub(super) fn open(world: &World) -> Result<RaftLog, StartError> {
-    let opened = log_lane::open(&world.disk, &world.wal, world.segment_bytes, &world.random);
-    let (log, flusher) = opened.map_err(StartError::Log)?;
+/// Opens the log, and starts its writer and the probe of its device. A log counts as damaged only if two reads say so,
+/// because a bit may also flip on its way from the device.
+pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Loss>, StartError> {
+    let read = || log_lane::open(&world.disk, &world.wal, world.segment_bytes, &world.random);
+    let (log, flusher) =
+        match read().or_else(|error| if error.is_damage() { read() } else { Err(error) }) {
+            Err(error) if error.is_damage() => return Ok(Err(Loss::Damaged(error.to_string()))),
+            opened => opened.map_err(StartError::Log)?,
+        };
     let meters = world.meters.log.clone();
     log.on_frame(Box::new(move |times| meters.frame(times)));
     let room = Arc::clone(&world.room);
@@ -30,10 +37,14 @@ pub(super) fn open(world: &World) -> Result<RaftLog, StartError> {
     // The file system needs more room than the bytes themselves.
     log.on_full(Box::new(move |bytes| room(bytes.max(segment_bytes))));
     let delay = Arc::clone(&world.sync_delay);
-    log_lane::start(world.threads, &log, flusher, delay, world.fatal.clone())
+    log_lane::start(world.threads, &log, flusher, delay, health, world.fatal.clone())
         .map_err(StartError::Thread)?;
+    if world.threads == Threads::Os {
+        probe::start(&world.disk, &world.wal, health, &world.shutdown)
+            .map_err(StartError::Thread)?;
+    }
     keep_format(world, &log)?;
-    Ok(log)
+    Ok(Ok(log))
 }
 
 /// Keeps the data directory's format as new as the entries in its log, and no newer, so that an older release can take
@@ -48,17 +59,18 @@ fn keep_format(world: &World, log: &RaftLog) -> Result<(), StartError> {
     stores.require(raft::newest_format(log, applied).map_err(StartError::Entry)?)?;
 
     let room = Arc::clone(&world.room);
-    let is_newest = AtomicBool::new(false);
+    let stored = AtomicU32::new(stores.format() as u32);
     log.before_entry(Box::new(move |entry| {
-        if is_newest.load(Ordering::Relaxed) {
+        let has = stored.load(Ordering::Relaxed);
+        if has == Format::NEWEST as u32 {
             return Ok(());
         }
         let needed = raft::format(entry);
-        if needed > Format::First {
+        if needed as u32 > has {
             // On a full disk, this releases the reserve.
             room(FORMAT_BYTES);
             stores.require(needed).map_err(io::Error::other)?;
-            is_newest.store(needed == Format::NEWEST, Ordering::Relaxed);
+            stored.store(needed as u32, Ordering::Relaxed);
         }
         Ok(())
     }));
@@ -66,7 +78,7 @@ fn keep_format(world: &World, log: &RaftLog) -> Result<(), StartError> {
 }
 
 /// Whether a member has taken part in a cluster, according to the log in a directory. It may have, if its log is not
-/// there; that is reported later, with a remedy.
+/// there or damaged; the plan deals with that later.
 pub(super) fn took_part(
     data_dir: &DataDir,
     wal: &Path,
@@ -79,9 +91,11 @@ pub(super) fn took_part(
         FoundLog::Own(lock) => lock,
     };
     let random: Random = Arc::new(Mutex::new(|| 1));
-    let opened = log_lane::open(data_dir.disk(), wal, segment_bytes, &random);
-    let (log, _not_started) = opened.map_err(StartError::Log)?;
-    Ok(raft::took_part(&log, member))
+    match log_lane::open(data_dir.disk(), wal, segment_bytes, &random) {
+        Ok((log, _not_started)) => Ok(raft::took_part(&log, member)),
+        Err(error) if error.is_damage() => Ok(true),
+        Err(error) => Err(StartError::Log(error)),
+    }
 }
 
 /// Whether the log has this entry, which must come after the purged ones. Blocks.
@@ -101,6 +115,13 @@ pub(super) async fn drop_entries(log: &RaftLog, applied: LogId) -> Result<(), St
         log.purge(applied);
     })
     .await
+}
+
+/// Begins an empty log after the last entry of a state, with a vote for that entry's leader.
+pub(super) async fn begin_after(log: &RaftLog, applied: LogId) -> Result<(), StartError> {
+    log.save_vote(StoredVote::of_nobody(applied).encode(), Box::new(|_with_the_rest| {}));
+    log.purge(applied);
+    durably(|done| log.append(Vec::new(), done)).await
 }
 
 /// Makes a change of the log, and waits until it is durable.

@@ -20,12 +20,13 @@ mod identity;
 mod join;
 mod log;
 mod plan;
+mod repair;
 mod roll_call;
 mod starting;
 
 use kvd_storage::datadir::Markers;
 
-pub use self::error::{Lack, Misfit, Refusal, StartError};
+pub use self::error::{Lack, Loss, Misfit, Refusal, StartError};
 use self::facts::Facts;
 pub use self::facts::{Flags, Ids};
 pub use self::identity::{Identified, InitialCluster, identify};

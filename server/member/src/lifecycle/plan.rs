@@ -3,12 +3,14 @@
 //! The caller executes the step that [`plan`] returns, updates the facts, and asks again. The rules below stand in the
 //! order in which they apply. The table in the tests lists the result of every combination.
 
+mod repair;
+
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::mutants::{Mutant, active};
-use kvd_storage::datadir::{Adoption, Divergence, EtcdFiles, Identity, Marker};
+use kvd_storage::datadir::{Adoption, Divergence, EtcdFiles, Identity, Marker, Repair};
 use kvd_storage::log::Vote;
 
-use super::error::{Lack, Refusal};
+use super::error::{Lack, Loss, Refusal};
 use super::facts::{Facts, Ids, Opened};
 use crate::agreement::verdict::is_majority;
 use crate::peer::identity::PROTOCOL;
@@ -32,6 +34,12 @@ pub(super) enum Plan {
     Learn(Question),
     /// Write a marker.
     Mark(Marker),
+    /// Ask the leader that has committed this entry to end its term.
+    EndTerm(LogId),
+    /// Restart the process, so that the lost log can be set aside before it is opened.
+    Restart,
+    /// Begin the new log of a repair after the state, with a vote for the leader of the state's last entry.
+    BeginLog,
     /// Try again to open the state that was set aside.
     RetryOwnState,
     /// Ask each member once for a state at or after an index; only those in `only`, if there is such a list.
@@ -83,7 +91,7 @@ pub(super) enum Identify {
     Keep(Identity),
     /// Keep the owner's ids, and ask the cluster for the members to start with.
     KeepAndAskMembers(Identity),
-    /// Derive the ids from the flags, unless the named members belong to another cluster.
+    /// Derive the ids from the flags, unless the named members belong to another cluster with the same token.
     Derive,
     /// Ask the cluster that has added this member for the ids.
     Request,
@@ -91,6 +99,8 @@ pub(super) enum Identify {
     Abandon(Identity),
     /// Create the directory with these ids.
     Create(Ids),
+    /// Move the files of a lost log away, and note that in the marker of the repair with this entry.
+    SetLogAside(LogId),
 }
 
 /// A fact that needs the open log or the other members.
@@ -98,6 +108,10 @@ pub(super) enum Identify {
 pub(super) enum Question {
     /// [`Facts::greetings`].
     Greetings,
+    /// [`Facts::wait`], which begins for this reason.
+    Members(Loss),
+    /// The next entry in [`Facts::wait`].
+    Commit,
     /// [`Facts::search`], which begins for this reason.
     Sources(Lack),
     /// [`Facts::log_fits`].
@@ -117,8 +131,10 @@ pub(super) fn plan(facts: &Facts) -> Plan {
         return identify(facts);
     };
     check_markers(facts, own)
+        .or_else(|| repair::check_log(facts, own, opened))
         .or_else(|| check_empty_log(facts, own, opened))
         .or_else(|| find_state(facts, own, opened))
+        .or_else(|| repair::complete(facts, opened))
         .or_else(|| check_state(facts, own, opened))
         .or_else(|| go_alone(facts, own, opened))
         .unwrap_or_else(|| match opened.last {
@@ -147,7 +163,8 @@ fn take_over(Facts { flags, markers, .. }: &Facts) -> Option<Takeover> {
 /// As in etcd, a member with data ignores the `--initial-…` flags. A directory whose cluster was never formed counts as
 /// empty, so after a start with wrong flags, a start with the right ones works.
 fn identify(facts: &Facts) -> Plan {
-    let used = match (facts.owner, facts.markers.founding, facts.took_part) {
+    let may_be_unused = facts.markers.founding && facts.markers.repair.is_none();
+    let used = match (facts.owner, may_be_unused, facts.took_part) {
         (None, _, _) | (Some(_), true, Some(false)) => None,
         (Some(owner), true, None) => return Plan::Identify(Identify::ReadLog(owner)),
         (Some(owner), false, _) | (Some(owner), true, Some(true)) => Some(owner),
@@ -167,6 +184,9 @@ fn identify(facts: &Facts) -> Plan {
     match facts.owner {
         None => Plan::Identify(Identify::Create(ids)),
         Some(own) if (own.cluster, own.member) == (ids.cluster_id, ids.member_id) => {
+            if let Some(Repair { entry, is_set_aside: false }) = facts.markers.repair {
+                return Plan::Identify(Identify::SetLogAside(entry));
+            }
             Plan::Open { own, ids, discards_state: facts.markers.divergence.is_diverged() }
         }
         Some(owner) => {
@@ -184,14 +204,11 @@ fn check_markers(facts: &Facts, own: Identity) -> Option<Plan> {
     (facts.markers.removed && !facts.is_forced()).then(|| was_removed(own))
 }
 
-/// A member with an empty log must be new. One that has lost its log could vote twice in a term, or as if it had never
-/// acknowledged anything.
+/// A member with an empty log must be new, or under repair. One with a new disk could vote twice in a term, or as if it
+/// had never acknowledged anything.
 fn check_empty_log(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
-    if opened.last.is_some() {
+    if opened.last.is_some() || facts.markers.repair.is_some() {
         return None;
-    }
-    if let (false, Some(checkpoint)) = (opened.has_vote, opened.checkpoint) {
-        return Some(Plan::Refuse(Refusal::LogMissing(checkpoint)));
     }
     // Only a log tells which members belong to the cluster. Without one, the flags must describe the directory's.
     let described = facts.flags.described;
@@ -207,11 +224,8 @@ fn check_empty_log(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan
         if reply.removed {
             return Some(was_removed(own));
         }
-        // If the others know this very directory, its log is lost unless it still has a vote: entries may have been
-        // applied, and lost before they were durable.
-        let is_intact = reply.known_incarnation == own.incarnation.0 && opened.has_vote;
-        (reply.known_incarnation != 0 && !is_intact)
-            .then_some(Plan::Refuse(Refusal::Bootstrapped(own.member)))
+        let is_known_by_another = ![0, own.incarnation.0].contains(&reply.known_incarnation);
+        is_known_by_another.then_some(Plan::Refuse(Refusal::Bootstrapped(own.member)))
     })
 }
 
@@ -221,6 +235,7 @@ fn find_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
     let Facts { state, markers, .. } = facts;
     let is_diverged = markers.divergence.is_diverged();
     let reaches_log = state.applied.index >= opened.purged;
+    let repaired_at = repair::index_min(facts);
     let lack = match &opened.broken {
         // The marker changes only now: until the new state is live, no start may use the old one.
         _ if is_diverged && state.is_replacement => {
@@ -229,6 +244,7 @@ fn find_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
             return Some(Plan::Mark(Marker::Diverged(repaired)));
         }
         _ if is_diverged => Lack::Diverged,
+        _ if state.applied.index < repaired_at => Lack::LogLost,
         // A log that was never purged can rebuild the state; an empty one does not tell what was lost.
         Some(_) if reaches_log && (opened.last.is_some() || state.is_replacement) => return None,
         Some(reason) => Lack::Broken(reason.clone()),
@@ -237,7 +253,7 @@ fn find_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
     };
     let Some(search) = &facts.search else { return Some(Plan::Learn(Question::Sources(lack))) };
     let is_alone = facts.is_forced() || search.members.keys().all(|id| *id == own.member);
-    let may_retry = !is_diverged && !search.tried_own;
+    let may_retry = !is_diverged && markers.repair.is_none() && !search.tried_own;
     Some(if search.is_removed {
         was_removed(own)
     } else if may_retry && (is_alone || search.rounds >= ROUNDS_BEFORE_OWN_STATE) {
@@ -246,7 +262,7 @@ fn find_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
         Plan::Refuse(Refusal::NoState(lack))
     } else {
         let only = is_diverged.then(|| markers.divergence.fetch_from.clone());
-        Plan::Fetch { index_min: opened.purged, only }
+        Plan::Fetch { index_min: opened.purged.max(repaired_at), only }
     })
 }
 
@@ -271,7 +287,7 @@ fn check_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
         Some(true) => None,
         Some(false) if facts.state.is_own && !facts.is_forced() => {
             let last = opened.last.unwrap_or_default();
-            Some(Plan::Refuse(Refusal::LogLostEnd { last, applied }))
+            Some(repair::await_leader(facts, own, Loss::End { last, applied }))
         }
         Some(false) => Some(Plan::DropLog),
     }

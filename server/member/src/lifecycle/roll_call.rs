@@ -21,6 +21,17 @@ pub(super) async fn greet(peers: &Peers, members: &Members) -> Vec<(MemberId, He
     join_all(greetings).await.into_iter().flatten().collect()
 }
 
+/// This member's peer URLs, if another process than this one responded there as this member.
+pub(super) fn twin(
+    replies: &[(MemberId, HelloReply)],
+    own: MemberId,
+    process: u64,
+    members: &Members,
+) -> Option<String> {
+    replies.iter().find(|(id, reply)| *id == own && reply.process != process)?;
+    Some(members.get(&own)?.join(","))
+}
+
 /// Asks all members, including the one at this member's own peer URLs. `process` tells this process from others, and
 /// `applied` is the last entry of its state.
 pub(super) async fn call(
@@ -33,12 +44,11 @@ pub(super) async fn call(
 ) -> RollCall {
     let replies = greet(peers, members).await;
     let urls = members.get(&own.member_id).map(|urls| urls.join(",")).unwrap_or_default();
-    let reached = replies.iter().find(|(id, _)| *id == own.member_id);
-    if reached.is_none() && members.len() > 1 {
+    if replies.iter().all(|(id, _)| *id != own.member_id) && members.len() > 1 {
         tracing::warn!(
             member = %own.member_id, urls,
-            "this member does not respond at its peer URL: if it moved, run `kvctl member update`; if this \
-             data directory is another member's, start it with that member's flags"
+            "this member does not respond at its peer URL. If no other line reports a refused certificate: if it \
+             moved, run `kvctl member update`; if this data directory is another member's, start it with that member's flags"
         );
     }
     // A member that was restored separately from the same snapshot knows this one by another directory, and has another
@@ -49,7 +59,7 @@ pub(super) async fn call(
         others.clone().filter_map(|reply| from_log_id(entry(reply)?)).max().unwrap_or_default()
     };
     RollCall {
-        twin: reached.is_some_and(|(_, reply)| reply.process != process).then_some(urls),
+        twin: twin(&replies, own.member_id, process, members),
         is_removed: peers.is_removed(),
         missed_vote: raft::missed_vote(log, others.clone().filter_map(|reply| reply.vote)),
         committed: newest(|reply| reply.committed),

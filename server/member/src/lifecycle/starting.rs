@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvd_core::command::Membership;
 use kvd_core::excess::{check_name, check_urls};
@@ -9,15 +10,20 @@ use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::Marker;
 use kvd_storage::log::RaftLog;
+use tokio::sync::watch;
 
 use super::error::{Lack, StartError};
-use super::facts::{Facts, Opened, Search, StateFacts};
+use super::facts::{Facts, Members, Opened, Search, StateFacts, Wait};
 use super::fetch::Fetcher;
 use super::identity::Identified;
 use super::plan::{Plan, Question, plan};
+use super::repair::{Caller, Hindrance};
 use super::{alone, log, roll_call};
 use crate::config::{MemberConfig, World};
+use crate::fatal::Restart;
 use crate::fence::Fence;
+use crate::health::Health;
+use crate::limits::REPAIR_RETRY;
 use crate::node::{Node, Parts};
 use crate::peer::identity::Identity;
 use crate::peer::pool::Peers;
@@ -39,10 +45,13 @@ pub struct Starting {
     peers: Peers,
     /// Readers for consensus: the log's older entries, and snapshots between members.
     readers: ReaderPool,
-    log: RaftLog,
-    installer: Installer,
+    /// `None` if it is damaged or missing.
+    log: Option<RaftLog>,
     sender: SnapshotSender,
     fence: Fence,
+    health: Health,
+    /// Tells probes why the start waits.
+    status: watch::Sender<String>,
     /// Answers the peers.
     pub peer_side: Arc<PeerSide>,
 }
@@ -62,8 +71,14 @@ pub fn open(
         checked.map_err(|excess| StartError::Flag(flag, excess))?;
     }
     let own = Identity { cluster_id: ids.cluster_id, member_id: ids.member_id, incarnation };
-    let log = log::open(&world)?;
-    let found = log.state();
+    let health = Health::new(world.space.clone(), Duration::from_millis(config.limits.election_ms));
+    let log = match facts.unopened.take() {
+        None => log::open(&world, &health)?,
+        Some(loss) => Err(loss),
+    };
+    facts.unopened = log.as_ref().err().cloned();
+    let log = log.ok();
+    let found = log.as_ref().map(RaftLog::state).unwrap_or_default();
     facts.opened = Some(Opened {
         last: found.last,
         purged: found.purged.map_or(Index(0), |purged| purged.index),
@@ -74,8 +89,6 @@ pub fn open(
     facts.state = state_facts(&state, &world, own)?;
 
     let readers = ReaderPool::start(world.threads).map_err(StartError::Thread)?;
-    let stores = Arc::clone(&world.stores);
-    let installer = Installer::new(stores, log.clone(), readers.clone(), StateOptions::DEFAULT);
     let fence = Fence::new();
     let sender = SnapshotSender::new(readers.clone(), SNAPSHOT_BYTES_PER_SECOND, fence.clone());
     let peers =
@@ -83,9 +96,10 @@ pub fn open(
     let peer_side = Arc::new(PeerSide::new(peer_side::Parts {
         own,
         process: log_lane::draw(&world.random).max(1),
+        has_served: !facts.markers.founding,
         log: log.clone(),
         snapshot_sender: sender.clone(),
-        space: world.space.clone(),
+        health: health.clone(),
         fatal: world.fatal.clone(),
         fence: fence.clone(),
         meters: world.meters.peers.clone(),
@@ -99,9 +113,10 @@ pub fn open(
         peers,
         readers,
         log,
-        installer,
         sender,
         fence,
+        health,
+        status: watch::Sender::default(),
         peer_side,
     })
 }
@@ -109,12 +124,13 @@ pub fn open(
 impl Starting {
     /// Testing only: the log, to look at its entries while the member runs.
     #[cfg(any(test, feature = "testing"))]
-    pub fn log(&self) -> RaftLog {
+    pub fn opened_log(&self) -> Option<RaftLog> {
         self.log.clone()
     }
 
-    /// Executes the plan until the member runs or is refused.
-    pub async fn start(mut self) -> Result<Arc<Node>, StartError> {
+    /// Executes the plan until the member runs or is refused. If it has to wait for other members, `status` says why.
+    pub async fn start(mut self, status: watch::Sender<String>) -> Result<Arc<Node>, StartError> {
+        self.status = status;
         let went_on_alone = self.facts.is_forced();
         if self.facts.flags.force_new_cluster && !went_on_alone {
             tracing::warn!(
@@ -129,14 +145,21 @@ impl Starting {
                     self.mark(marker.clone()).await?;
                     self.log_marker(&marker);
                 }
+                Plan::EndTerm(entry) => self.call_for_repair(Some(entry)).await?,
+                Plan::Restart => {
+                    let reason = "the other members have gone on without this one";
+                    self.world.fatal.raise(Restart(reason.to_owned()));
+                    return std::future::pending().await;
+                }
+                Plan::BeginLog => self.begin_log().await?,
                 Plan::RetryOwnState => self.retry_own_state().await?,
                 Plan::Fetch { index_min, only } => self.fetch(index_min, only.as_deref()).await?,
                 Plan::DropLog => {
-                    log::drop_entries(&self.log, self.state.applied()).await?;
+                    log::drop_entries(self.log(), self.state.applied()).await?;
                     self.facts.log_fits = Some(true);
                 }
                 Plan::RaiseVote(vote) => {
-                    log::durably(|done| self.log.save_vote(vote, done)).await?;
+                    log::durably(|done| self.log().save_vote(vote, done)).await?;
                     self.facts.roll_call.as_mut().expect("it has named the vote").missed_vote =
                         None;
                 }
@@ -149,7 +172,7 @@ impl Starting {
                 }
                 Plan::GoAlone { peer_urls, removed } => {
                     let own = self.own.member_id;
-                    alone::append(&self.log, &self.peer_side, own, peer_urls, &removed).await?;
+                    alone::append(self.log(), &self.peer_side, own, peer_urls, &removed).await?;
                     // The markers follow the entry, and precede serving. If the process is killed in between, no member
                     // can have joined, so the flag does no harm if it acts again.
                     self.mark(Marker::Removed(false)).await?;
@@ -172,27 +195,29 @@ impl Starting {
         founds: bool,
         went_on_alone: bool,
     ) -> Result<Arc<Node>, StartError> {
-        let purged = self.log.state().purged.unwrap_or_default();
+        let purged = self.log().state().purged.unwrap_or_default();
         assert!(
             self.state.applied().index >= purged.index,
             "no entry is missing between state and log"
         );
         assert!(!self.facts.markers.divergence.is_diverged(), "a wrong state is never served");
+        let (log, installer) = (self.log().clone(), self.installer());
         let parts = Parts {
             config: &self.config,
             world: &self.world,
             own: self.own,
-            log: self.log,
+            log,
             peers: self.peers,
             readers: self.readers,
             sender: self.sender,
             fence: self.fence,
+            health: self.health,
             peer_side: &self.peer_side,
             electable_from,
             founds,
             went_on_alone,
         };
-        Ok(Node::start(parts, self.state, self.installer).await?)
+        Ok(Node::start(parts, self.state, installer).await?)
     }
 
     async fn learn(&mut self, question: Question) -> Result<(), StartError> {
@@ -204,6 +229,22 @@ impl Starting {
                 others.remove(&own);
                 let replies = roll_call::greet(&self.peers, &others).await;
                 self.facts.greetings = Some(replies.into_iter().map(|(_, reply)| reply).collect());
+            }
+            Question::Members(loss) => {
+                self.peer_side.note_repair();
+                let members = self.members_without_log();
+                if members.len() > 1 && !self.facts.is_forced() {
+                    tracing::warn!(reason = %loss, "no usable log; repairing it from the other members");
+                    self.status.send_replace(format!("repairing the log: {loss}"));
+                }
+                self.facts.wait = Some(Wait { members, ..Wait::default() });
+            }
+            Question::Commit => self.call_for_repair(None).await?,
+            Question::Sources(lack @ Lack::LogLost) => {
+                self.peer_side.note_repair();
+                self.log_lack(&lack);
+                let members = self.members_without_log();
+                self.facts.search = Some(Search { members, ..Search::default() });
             }
             Question::Sources(lack) => {
                 self.log_lack(&lack);
@@ -217,7 +258,7 @@ impl Starting {
                 });
             }
             Question::LogFits => {
-                let log = self.log.clone();
+                let log = self.log().clone();
                 let fits = self.blocking(move || log::has_entry(&log, applied)).await?;
                 self.facts.log_fits = Some(fits.map_err(StartError::Log)?);
             }
@@ -242,7 +283,7 @@ impl Starting {
                 };
                 let process = self.peer_side.process();
                 let called =
-                    roll_call::call(&self.peers, &self.log, self.own, process, &members, applied);
+                    roll_call::call(&self.peers, self.log(), self.own, process, &members, applied);
                 self.facts.roll_call = Some(called.await);
             }
         }
@@ -254,6 +295,59 @@ impl Starting {
         let write = move || files.write(&marker).and_then(|()| files.read());
         self.facts.markers = self.blocking(write).await??;
         Ok(())
+    }
+
+    /// Asks the leader for a new entry, or to end the term of this one. If that fails, says why and pauses.
+    async fn call_for_repair(&mut self, ends: Option<LogId>) -> Result<(), StartError> {
+        let caller = Caller {
+            own: self.own,
+            process: self.peer_side.process(),
+            dialer: &self.world.dialer,
+            peers: &self.peers,
+            timeout: self.config.limits.request_timeout(),
+        };
+        let wait = self.facts.wait.as_mut().expect("the plan asks for the members first");
+        let called = match ends {
+            None => caller.commit(wait).await,
+            Some(entry) => caller.end_term(wait, entry).await,
+        };
+        let Err(hindrance) = called else { return Ok(()) };
+        self.log_hindrance(&hindrance);
+        let stop = tokio::time::timeout(REPAIR_RETRY, self.world.shutdown.begun()).await;
+        if stop.is_ok() { Err(StartError::Stopped) } else { Ok(()) }
+    }
+
+    async fn begin_log(&mut self) -> Result<(), StartError> {
+        let applied = self.state.applied();
+        log::begin_after(self.log(), applied).await?;
+        let opened = self.facts.opened.as_mut().expect("the log is open");
+        (opened.last, opened.purged, opened.has_vote) = (Some(applied), applied.index, true);
+        Ok(())
+    }
+
+    /// The members in the state, which may be old or empty, and the further ones in the flags. The ids that follow from
+    /// the flags may be wrong, so their members are recognised by their URLs too.
+    fn members_without_log(&self) -> Members {
+        let mut members = self.state.membership().1.nodes.clone();
+        members.entry(self.own.member_id).or_insert_with(|| self.config.peer_urls.clone());
+        let view = self.state.view();
+        for (id, urls) in &self.config.founders {
+            let is_known =
+                *urls == self.config.peer_urls || members.values().any(|known| known == urls);
+            if !is_known && !view.members().removed.contains(id) {
+                members.entry(*id).or_insert_with(|| urls.clone());
+            }
+        }
+        members
+    }
+
+    fn log(&self) -> &RaftLog {
+        self.log.as_ref().expect("the plan goes on only with a log that could be opened")
+    }
+
+    fn installer(&self) -> Installer {
+        let (stores, readers) = (Arc::clone(&self.world.stores), self.readers.clone());
+        Installer::new(stores, self.log().clone(), readers, StateOptions::DEFAULT)
     }
 
     async fn retry_own_state(&mut self) -> Result<(), StartError> {
@@ -268,13 +362,14 @@ impl Starting {
         index_min: Index,
         only: Option<&[MemberId]>,
     ) -> Result<(), StartError> {
+        self.status.send_replace("fetching the state from a peer".to_owned());
         let fetcher = Fetcher {
             cluster_id: self.own.cluster_id,
             member_id: self.own.member_id,
             dialer: &self.world.dialer,
             peers: &self.peers,
             readers: &self.readers,
-            installer: &self.installer,
+            installer: &self.installer(),
         };
         let search = self.facts.search.as_mut().expect("the plan asks for sources first");
         let state = tokio::select! {
@@ -297,7 +392,7 @@ impl Starting {
         &self,
         after: Index,
     ) -> Result<Option<(Index, Membership)>, StartError> {
-        let log = self.log.clone();
+        let log = self.log().clone();
         self.blocking(move || raft::newest_membership(&log, after))
             .await?
             .map_err(StartError::Entry)
@@ -308,6 +403,14 @@ impl Starting {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StartError> {
         self.readers.run(work).await.ok_or(StartError::ReadersStopped)
+    }
+
+    /// Logs each reason once, and shows it to probes.
+    fn log_hindrance(&self, hindrance: &Hindrance) {
+        let status = format!("the repair of the damaged log waits: {hindrance}");
+        if self.status.send_replace(status.clone()) != status {
+            tracing::warn!(reason = %hindrance, "the repair of the damaged log waits");
+        }
     }
 
     fn log_lack(&self, lack: &Lack) {
@@ -326,6 +429,9 @@ impl Starting {
             }
             Marker::Diverged(_) => {
                 tracing::info!(applied = %self.state.applied(), "the state is the majority's");
+            }
+            Marker::Repair(None) => {
+                tracing::info!(applied = %self.state.applied(), "the log is repaired");
             }
             _ => {}
         }

@@ -19,10 +19,12 @@ use crate::apply::state_samples::Samples;
 use crate::apply::{Applier, Followers, Published, Rhythm};
 use crate::availability::Availability;
 use crate::budget::Budgets;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, has_started};
 use crate::config::{MemberConfig, World};
 use crate::fence::Fence;
 use crate::handles::Handles;
+use crate::handover::{self, Handovers};
+use crate::health::Health;
 use crate::leases::{self, Leases};
 use crate::limits::RECLAIM_ASKED_MAX;
 use crate::peer::identity::Identity;
@@ -33,6 +35,7 @@ use crate::quorum::members::MemberChanges;
 use crate::quorum::propose::Proposer;
 use crate::quorum::reads::ReadRounds;
 use crate::raft::{self, Checkpoints, ConsensusError, Installer, Raft, RaftConfig, SnapshotSender};
+use crate::refusals::Refusals;
 use crate::request::Requests;
 use crate::tasks::{Queues, Tasks, Upkeep};
 use crate::threads::ReaderPool;
@@ -67,6 +70,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) readers: ReaderPool,
     pub(crate) sender: SnapshotSender,
     pub(crate) fence: Fence,
+    pub(crate) health: Health,
     pub(crate) peer_side: &'a PeerSide,
     /// The member takes part in no election before its log has this entry.
     pub(crate) electable_from: LogId,
@@ -96,11 +100,19 @@ impl<'a> Parts<'a> {
         let (durable, became_durable) = mpsc::channel(DURABLE_QUEUE);
         let log = self.log.clone();
         let durable_log = Arc::new(move || log.durable());
-        let room = Arc::clone(&world.room);
-        let lane =
-            CheckpointLane::new(world.threads, durable_log, room, durable, world.fatal.clone());
+        let (room, delay) = (Arc::clone(&world.room), Arc::clone(&world.checkpoint_delay));
+        let lane = CheckpointLane::new(
+            world.threads,
+            delay,
+            durable_log,
+            room,
+            durable,
+            world.fatal.clone(),
+        );
+        lane.record_waits(self.health.disk_watch());
         lane.follow(&self.log);
         lane.replace(world.stores.live())?;
+        let has_state = state.view().members().present.contains_key(&self.own.member_id);
         let applying = self.start_applying(state, lane.clone())?;
         let applier = applying.applier.clone();
         self.peer_side.serve_state(applier.clone());
@@ -111,6 +123,9 @@ impl<'a> Parts<'a> {
         let turns = installer.turns();
         let raft = self.build_consensus(&applying, installer.with_lane(lane)).await?;
         let (handles, queues) = self.connect(raft.clone(), applying)?;
+        if has_state || has_started(&handles.cluster.view(), self.own.member_id) {
+            handles.availability.note_first_state();
+        }
         tasks.start_serving(&handles, queues);
         self.peer_side.serve_consensus(Running {
             cluster: handles.cluster.clone(),
@@ -134,7 +149,7 @@ impl<'a> Parts<'a> {
         Ok(Node {
             limits: config.limits.clone(),
             traces: world.traces.clone(),
-            monitor: Monitor::new(&handles),
+            monitor: Monitor::new(&handles)?,
             budgets: handles.budgets,
             cluster: handles.cluster,
             availability: handles.availability,
@@ -158,6 +173,7 @@ impl<'a> Parts<'a> {
             meters: world.meters.apply.clone(),
             traces: world.traces.clone(),
             budgets: Arc::clone(&budgets),
+            stopwatch: self.health.disk_watch().applying.clone(),
         };
         let send = Box::new(move |generation, checkpoint| lane.send(generation, checkpoint));
         let rhythm = Rhythm { entries_max: config.snapshot_count, member: self.own.member_id };
@@ -183,12 +199,15 @@ impl<'a> Parts<'a> {
             applier: applying.applier.clone(),
             checkpoints: applying.checkpoints.clone(),
             installer,
+            free_bytes: Arc::clone(&self.world.free_bytes),
             snapshot_sender: self.sender.clone(),
             peers: self.peers.clone(),
             readers: self.readers.clone(),
             electable_from: self.electable_from,
+            process: self.peer_side.process(),
             log_meters: self.world.meters.log.clone(),
             traces: self.world.traces.clone(),
+            fatal: self.world.fatal.clone(),
         };
         Raft::build(parts).await
     }
@@ -198,8 +217,19 @@ impl<'a> Parts<'a> {
         let Self { config, world, .. } = *self;
         let Applying { applier, checkpoints, clock, budgets } = applying;
         let published = applier.published().clone();
-        let cluster = Cluster { raft, peers: self.peers.clone(), published: published.clone() };
-        let (forwarder, proposals) = Forwarder::new(cluster.clone(), &config.limits);
+        let handovers = Handovers::new(handover::Parts {
+            raft: raft.clone(),
+            published: published.clone(),
+            health: self.health.clone(),
+            fence: self.fence.clone(),
+            shutdown: world.shutdown.clone(),
+            avoids: config.avoids_leadership,
+        });
+        let peers = self.peers.clone();
+        let cluster = Cluster { raft, peers, published: published.clone(), handovers };
+        let refusals = Refusals::default();
+        let (forwarder, proposals) =
+            Forwarder::new(cluster.clone(), &config.limits, refusals.clone());
         let (rounds, reads) = ReadRounds::new(cluster.clone(), world.meters.reads.clone());
         let (leases, renewals, renewals_to_leader) = Leases::new(leases::Parts {
             raft: cluster.raft.clone(),
@@ -224,7 +254,12 @@ impl<'a> Parts<'a> {
             config,
             world,
             own: self.own,
-            availability: Arc::new(Availability::new(self.fence.clone())),
+            availability: Arc::new(Availability::new(
+                self.fence.clone(),
+                self.health.clone(),
+                self.founds,
+            )),
+            health: self.health.clone(),
             log: self.log.clone(),
             applier,
             checkpoints,
@@ -235,6 +270,7 @@ impl<'a> Parts<'a> {
                 &config.limits,
                 world,
             )),
+            refusals,
             changes: Arc::new(MemberChanges::new(cluster.clone(), forwarder, config)),
             cluster,
             rounds,

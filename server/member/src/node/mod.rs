@@ -21,8 +21,11 @@ use crate::availability::Availability;
 use crate::budget::Budgets;
 use crate::cluster::Cluster;
 use crate::config::NodeLimits;
+use crate::error::Unavailable;
 use crate::fence::Fence;
-use crate::raft::Installer;
+use crate::handover::{Reason, Record};
+use crate::health::{Condition, Sickness};
+use crate::raft::{HandoverError, Installer};
 use crate::request::{
     Door, Journal, LargeAnswers, LeaseRequests, Maintenance, MemberRequests, Reader, Requests,
     Writer,
@@ -49,7 +52,7 @@ impl Node {
         state: State,
         installer: Installer,
     ) -> Result<Arc<Self>, AssemblyError> {
-        parts.assemble(state, installer).await.map(Arc::new)
+        Box::pin(parts.assemble(state, installer)).await.map(Arc::new)
     }
 
     /// The first step of every call.
@@ -112,8 +115,14 @@ impl Node {
         self.monitor.header()
     }
 
-    /// The status for the Status call, metrics and health probes.
+    /// The status, with the size of the state as it was last measured. It never waits for the disk.
     pub fn status(&self) -> Status {
+        self.monitor.status()
+    }
+
+    /// The status for the Status call and metrics, with the present size of the state unless the disk is stalled.
+    pub async fn measured_status(&self) -> Status {
+        self.monitor.measure().await;
         self.monitor.status()
     }
 
@@ -130,6 +139,11 @@ impl Node {
     /// Whether this member leads.
     pub fn leads(&self) -> bool {
         self.cluster.leads()
+    }
+
+    /// Why leadership has moved, and which members are sick.
+    pub fn handovers(&self) -> Record {
+        self.cluster.handovers.record()
     }
 
     /// The store's revision, as this member has applied it.
@@ -164,12 +178,27 @@ impl Node {
         self.availability.fence()
     }
 
-    /// Whether this member finished recovery, has the quorum's state and is not stopping.
+    /// Whether this member finished recovery, has the quorum's state, is healthy and is not stopping.
     pub fn is_ready(&self) -> bool {
         self.availability.is_ready()
     }
 
-    /// Notifies when readiness changes.
+    /// Whether clients should use this member, and why not; notifies of each change.
+    pub fn condition(&self) -> watch::Receiver<Condition> {
+        self.availability.health().conditions()
+    }
+
+    /// Why this member refuses requests, if it does.
+    pub fn sickness(&self) -> Option<Sickness> {
+        self.availability.health().sickness()
+    }
+
+    /// Why this member's health checks fail, apart from the cluster's alarms and its leader.
+    pub fn hindrance(&self) -> Option<Unavailable> {
+        self.availability.hindrance()
+    }
+
+    /// Notifies when the start has finished, and when the stop begins.
     pub fn readiness(&self) -> watch::Receiver<bool> {
         self.availability.readiness()
     }
@@ -182,7 +211,12 @@ impl Node {
     /// Reports this member as not ready, and hands leadership over.
     pub async fn drain(&self) {
         self.availability.set_ready(false);
-        self.cluster.resign().await;
+        if self.cluster.leads()
+            && let Err(error @ (HandoverError::Timeout | HandoverError::Consensus(_))) =
+                self.cluster.handovers.resign(Reason::Stopping).await
+        {
+            tracing::warn!(%error, "leadership was not handed over");
+        }
     }
 
     /// Stops taking part in the cluster, makes a last checkpoint, and ends the remaining tasks. The member's shutdown

@@ -1,7 +1,9 @@
 //! The status of a member, for the Status call, metrics and health probes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvd_config::Topology;
@@ -16,12 +18,14 @@ use tokio::time::Instant;
 use crate::apply::Applier;
 use crate::availability::Availability;
 use crate::cluster::Cluster;
+use crate::error::Unavailable;
 use crate::handles::Handles;
-use crate::limits::QUOTA_WARNING_PERCENT;
+use crate::limits::{QUOTA_WARNING_PERCENT, SIZE_WAIT};
 use crate::quorum::propose::Proposer;
 use crate::raft::{Checkpoints, SnapshotSender};
 use crate::request::Quota;
 use crate::stores::Stores;
+use crate::threads::ReaderPool;
 use crate::watch::{Counts as WatchCounts, Watches};
 
 /// The parts of a response header besides the revision: the cluster, the member that answers, and its term.
@@ -71,6 +75,10 @@ pub struct Status {
     pub quota_bytes: i64,
     /// The member finished recovery and may be sent traffic.
     pub ready: bool,
+    /// Why its health checks fail, apart from the alarms and the leader.
+    pub hindrance: Option<Unavailable>,
+    /// How long the disk has kept the member waiting at this moment.
+    pub disk_stalled: Duration,
     /// Leader changes seen since start.
     pub leader_changes: u64,
     /// Proposals waiting for their answer.
@@ -91,6 +99,8 @@ pub struct Status {
     pub cluster_version: Option<ClusterVersion>,
     /// Numbers of watches.
     pub watches: WatchCounts,
+    /// Events in the queues of watch streams.
+    pub pending_events: usize,
     /// The number of requests with an id that the state remembers.
     pub requests: RequestCounts,
     /// The target of an announced downgrade.
@@ -110,6 +120,10 @@ pub(super) struct Monitor {
     checkpoints: Checkpoints,
     snapshots: SnapshotSender,
     stores: Arc<dyn Stores>,
+    /// Bytes of the live store at the last measurement.
+    store_bytes: Arc<AtomicU64>,
+    /// Has a thread of its own, because clients take a member for dead if its status waits behind their reads.
+    measurer: ReaderPool,
     quota: Quota,
     proposer: Arc<Proposer>,
     watches: Arc<Watches>,
@@ -118,8 +132,8 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(handles: &Handles<'_>) -> Self {
-        Self {
+    pub(super) fn new(handles: &Handles<'_>) -> io::Result<Self> {
+        Ok(Self {
             cluster_id: handles.own.cluster_id,
             topology: handles.config.topology,
             quota_bytes: handles.config.limits.quota_bytes,
@@ -129,12 +143,22 @@ impl Monitor {
             checkpoints: handles.checkpoints.clone(),
             snapshots: handles.snapshots.clone(),
             stores: Arc::clone(&handles.world.stores),
+            store_bytes: Arc::default(),
+            measurer: ReaderPool::start_single(handles.world.threads, "status")?,
             quota: Quota::new(handles),
             proposer: Arc::clone(&handles.proposer),
             watches: Arc::clone(&handles.watches),
             odd_members: handles.odd_members.subscribe(),
             leader_changes: handles.leader_changes.clone(),
-        }
+        })
+    }
+
+    /// Measures the live store. Listing its files blocks on a stalled disk.
+    pub(super) async fn measure(&self) {
+        let (stores, bytes) = (Arc::clone(&self.stores), Arc::clone(&self.store_bytes));
+        let measure =
+            move || bytes.store(stores.live().size_bytes().unwrap_or(0), Ordering::Relaxed);
+        let _as_before = tokio::time::timeout(SIZE_WAIT, self.measurer.run(measure)).await;
     }
 
     pub(super) fn header(&self) -> Header {
@@ -149,9 +173,8 @@ impl Monitor {
     pub(super) fn status(&self) -> Status {
         let view = self.cluster.view();
         let own_id = self.cluster.own_id();
-        let voters = &view.membership().1.voters;
         let (proposals_pending, proposals_failed) = self.proposer.counts();
-        let votes = voters.iter().any(|voters| voters.contains(&own_id));
+        let votes = view.membership().1.is_voter(own_id);
         let own = view.members().present.get(&own_id);
         let awaits_vote = own.is_some_and(|own| own.seat_reserved);
         let differs = |id: &MemberId| match *id == own_id {
@@ -170,12 +193,14 @@ impl Monitor {
             revision: view.revision(),
             is_learner: !votes && !awaits_vote,
             // Tools divide by these, so neither is ever zero. The allocated bytes include those in use.
-            db_size: self.stores.live().size_bytes().unwrap_or(0).max(view.in_use_bytes()).max(1),
+            db_size: self.store_bytes.load(Ordering::Relaxed).max(view.in_use_bytes()).max(1),
             db_size_in_use: view.in_use_bytes().max(1),
             quota_bytes: self.quota_bytes,
             is_quota_nearly_used: self.quota.is_used(&view, QUOTA_WARNING_PERCENT),
             is_disk_nearly_full: self.is_disk_nearly_full(),
             ready: self.availability.is_ready(),
+            hindrance: self.availability.hindrance(),
+            disk_stalled: self.availability.health().disk().stalled,
             leader_changes: self.leader_changes.get(),
             proposals_pending,
             proposals_failed,
@@ -186,6 +211,7 @@ impl Monitor {
             keys: view.count(),
             cluster_version: view.cluster_version(),
             watches: self.watches.counts(),
+            pending_events: self.watches.pending_events(),
             requests: view.request_counts(),
             downgrade: view.downgrade(),
             state_differs: view.membership().1.nodes.keys().map(|id| (*id, differs(id))).collect(),

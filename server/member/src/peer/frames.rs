@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kvd_net::transport::BoxIo;
+use kvd_telemetry::metrics::Traffic;
 use prost::Message;
 use sync_wrapper::SyncWrapper;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
@@ -44,6 +45,7 @@ pub struct Frames {
     unsent: BytesMut,
     /// Whether the connection may hold back some of what was written.
     is_unflushed: bool,
+    traffic: Option<Traffic>,
 }
 
 impl Frames {
@@ -54,7 +56,14 @@ impl Frames {
             read: read.into(),
             unsent: BytesMut::new(),
             is_unflushed: false,
+            traffic: None,
         }
+    }
+
+    /// Counts the bytes of all frames from now on.
+    #[must_use]
+    pub fn counted(self, traffic: Traffic) -> Self {
+        Self { traffic: Some(traffic), ..self }
     }
 
     /// Has a message sent by the next call of [`Self::next`] or [`Self::flush`].
@@ -72,6 +81,9 @@ impl Frames {
     }
 
     fn begin(&mut self, code: u8, bytes: usize) {
+        if let Some(traffic) = &self.traffic {
+            traffic.sent.inc_by((LENGTH_BYTES + 1 + bytes) as u64);
+        }
         self.unsent.reserve(LENGTH_BYTES + 1 + bytes);
         self.unsent.put_u32(u32::try_from(1 + bytes).unwrap_or(u32::MAX));
         self.unsent.put_u8(code);
@@ -91,6 +103,9 @@ impl Frames {
             }
         });
         let Some(mut frame) = frame.await.map_err(|error| broken(&error))? else { return Ok(None) };
+        if let Some(traffic) = &self.traffic {
+            traffic.received.inc_by((LENGTH_BYTES + frame.len()) as u64);
+        }
         match frame.try_get_u8() {
             Ok(MESSAGE) => M::decode(frame).map(Some).map_err(|error| broken(&error)),
             Ok(code) => Err(Status::new(

@@ -12,13 +12,22 @@ use tonic::{Code, Request, Status};
 
 /// Version of the protocol between members. Another major version is refused; a newer minor version is accepted,
 /// because members of different releases talk to each other during an upgrade.
-pub(crate) const PROTOCOL: (u32, u32) = (1, BOUNDS_SINCE);
+pub(crate) const PROTOCOL: (u32, u32) = (1, COMPRESSION_SINCE);
 
 /// The first minor version whose members know users and roles.
 pub(crate) const AUTH_SINCE: u32 = 1;
 
 /// The first minor version whose members know entries that carry limits, and the entry that replaces the tokens' secret.
 pub(crate) const BOUNDS_SINCE: u32 = 2;
+
+/// The first minor version whose members know quotas of prefixes and users.
+pub(crate) const QUOTAS_SINCE: u32 = 3;
+
+/// The first minor version whose members know compressed values and their dictionaries.
+pub(crate) const COMPRESSION_SINCE: u32 = 4;
+
+/// etcd's words for a call from another cluster. Every release begins its refusal with them.
+pub(crate) const OTHER_CLUSTER: &str = "cluster ID mismatch";
 
 const CLUSTER: &str = "kvd-cluster";
 const FROM: &str = "kvd-from";
@@ -74,7 +83,7 @@ pub(crate) fn check(
     let cluster = number(metadata, CLUSTER)?;
     if ClusterId(cluster) != own.cluster_id {
         return Err(refused(format!(
-            "cluster ID mismatch: this member belongs to cluster {}, the caller to {cluster:x}",
+            "{OTHER_CLUSTER}: this member belongs to cluster {}, the caller to {cluster:x}",
             own.cluster_id
         )));
     }
@@ -105,6 +114,12 @@ pub(crate) fn check(
 pub(crate) fn knows_another_directory(metadata: &MetadataMap, own: &Identity) -> bool {
     let is = |name, own| number(metadata, name).is_ok_and(|meant| meant == own);
     is(CLUSTER, own.cluster_id.0) && is(TO, own.member_id.0) && !means_this_directory(metadata, own)
+}
+
+/// The member that a caller of this cluster expects at this address, if that is another one.
+pub(crate) fn other_receiver(metadata: &MetadataMap, own: &Identity) -> Option<MemberId> {
+    let (cluster, to) = (number(metadata, CLUSTER).ok()?, number(metadata, TO).ok()?);
+    (cluster == own.cluster_id.0 && to != own.member_id.0).then_some(MemberId(to))
 }
 
 /// Whether the caller knows this member by this data directory, or does not know it yet.

@@ -19,6 +19,10 @@ use tower::Service;
 /// Metadata that marks a refusal because the caller was removed.
 const REMOVED: &str = "kvd-removed";
 
+/// etcd's words for the removal of this member. Start scripts look for them in the log, and then delete the data.
+pub(crate) const PERMANENTLY_REMOVED: &str =
+    "the member has been permanently removed from the cluster";
+
 /// Notes that this member was removed.
 pub(super) fn note(signal: &Shutdown) {
     if !active(Mutant::RemovedGoesOn) {

@@ -4,29 +4,35 @@
 //! only this file knows the difference.
 
 use futures_util::future::join_all;
-use futures_util::stream::{BoxStream, StreamExt as _};
+use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kvd_core::ids::MemberId;
 use kvd_proto::peer::{
     AppendReply, AppendRequest, LeaseRenewRequest, LeaseRenewalsReply, LeaseRenewalsRequest,
-    ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest,
+    ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, Report,
 };
+use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use sync_wrapper::SyncWrapper;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::frames::Frames;
 use super::pool::{CallError, Client, Lane, Peers};
-use super::upgrade::{APPENDS, PROPOSALS, READS, RENEWALS};
+use super::upgrade::{APPENDS, PROPOSALS, READS, RENEWALS, REPORTS, Upgraded};
 use crate::limits::APPENDS_UNDER_WAY_MAX;
 
 /// An open link for requests of the type `Q`.
-pub(crate) struct Link<Q: Linked>(Transport<Q>);
+pub(crate) struct Link<Q: Linked> {
+    transport: Transport<Q>,
+    honors_claims: bool,
+    /// See [`Peers::sever`]. Only links for clients' requests have it: the others have short timeouts of their own.
+    severed: Option<watch::Receiver<()>>,
+}
 
 enum Transport<Q: Linked> {
     Frames(Frames),
-    Grpc { requests: mpsc::Sender<Q>, replies: SyncWrapper<Replies<Q>> },
+    Grpc { requests: mpsc::Sender<Q>, replies: SyncWrapper<Replies<Q>>, sent: Counter },
 }
 
 impl<Q: Linked> Link<Q> {
@@ -38,24 +44,39 @@ impl<Q: Linked> Link<Q> {
         urls: &[String],
         lane: Lane,
     ) -> Result<Self, CallError> {
-        if let Some(frames) = peers.frames(to, urls, Q::PATH).await? {
-            return Ok(Self(Transport::Frames(frames)));
+        let severed = Some(peers.note_opening(to)).filter(|_| lane == Lane::Requests);
+        let frames = peers.frames(to, urls, Q::PATH).await?;
+        peers.note_opened(to);
+        if let Some(Upgraded { frames, honors_claims }) = frames {
+            return Ok(Self { transport: Transport::Frames(frames), honors_claims, severed });
         }
         let callee = Callee { peers: peers.clone(), id: to, client: peers.client(to, urls, lane) };
         // `reply` empties the queue. Only appends are sent several times in a row without it.
         let (requests, queued) = mpsc::channel(APPENDS_UNDER_WAY_MAX);
-        let replies = SyncWrapper::new(Q::over_grpc(callee, ReceiverStream::new(queued)).await?);
-        Ok(Self(Transport::Grpc { requests, replies }))
+        let replies = Q::over_grpc(callee, ReceiverStream::new(queued)).await?;
+        let traffic = peers.meters().with(to);
+        let replies = replies.inspect_ok(move |reply| {
+            traffic.received.inc_by(reply.encoded_len() as u64);
+        });
+        let replies = SyncWrapper::new(replies.boxed());
+        let transport = Transport::Grpc { requests, replies, sent: traffic.sent };
+        Ok(Self { transport, honors_claims: false, severed })
+    }
+
+    /// Whether the process at the other end honors the claims of forwarded proposals.
+    pub(crate) fn honors_claims(&self) -> bool {
+        self.honors_claims
     }
 
     /// Queues a request, which leaves while [`Self::reply`] waits.
     pub(crate) fn send(&mut self, request: Q) -> Result<(), CallError> {
-        match &mut self.0 {
+        match &mut self.transport {
             Transport::Frames(frames) => {
                 frames.put(&request);
                 Ok(())
             }
-            Transport::Grpc { requests, .. } => {
+            Transport::Grpc { requests, sent, .. } => {
+                sent.inc_by(request.encoded_len() as u64);
                 requests.try_send(request).map_err(|_closed| CallError::Closed)
             }
         }
@@ -66,9 +87,19 @@ impl<Q: Linked> Link<Q> {
     /// After an error that [had no effect](CallError::had_no_effect), the link goes on with the next request. After
     /// any other error, the outcome of all requests in flight is unknown, and the link must be dropped.
     pub(crate) async fn reply(&mut self) -> Result<Q::Reply, CallError> {
-        let reply = match &mut self.0 {
-            Transport::Frames(frames) => frames.next().await,
-            Transport::Grpc { replies, .. } => replies.get_mut().next().await.transpose(),
+        let reply = async {
+            match &mut self.transport {
+                Transport::Frames(frames) => frames.next().await,
+                Transport::Grpc { replies, .. } => replies.get_mut().next().await.transpose(),
+            }
+        };
+        let reply = match &mut self.severed {
+            None => reply.await,
+            Some(severed) => tokio::select! {
+                biased;
+                reply = reply => reply,
+                Ok(()) = severed.changed() => Ok(None),
+            },
         };
         reply?.ok_or(CallError::Closed)
     }
@@ -202,6 +233,24 @@ impl Linked for LeaseRenewalsRequest {
         Ok(to.call_each(requests, move |to, request| {
             let renewals = join_all(request.ids.into_iter().map(|id| renew(to.clone(), id)));
             async { Ok(LeaseRenewalsReply { renewed: renewals.await }) }
+        }))
+    }
+}
+
+impl Linked for Report {
+    type Reply = Self;
+    const PATH: &'static str = REPORTS;
+
+    /// A member of a release without reports responds, but reports nothing.
+    async fn over_grpc(
+        to: Callee,
+        requests: ReceiverStream<Self>,
+    ) -> Result<Replies<Self>, Status> {
+        Ok(to.call_each(requests, |mut to, request| async move {
+            match to.client.exchange(to.signed(request)).await {
+                Err(status) if status.code() == Code::Unimplemented => Ok(Self::default()),
+                reply => reply.map(Response::into_inner),
+            }
         }))
     }
 }

@@ -8,5 +8,6 @@ pub(crate) mod identity;
 pub(crate) mod line;
 pub(crate) mod link;
 pub(crate) mod pool;
+mod suspicion;
 pub mod upgrade;
 pub(crate) mod wire;

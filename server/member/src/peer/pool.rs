@@ -15,7 +15,7 @@ use kvd_core::ids::{Incarnation, MemberId};
 use kvd_net::shutdown::Shutdown;
 use kvd_net::transport::BoxIo;
 use kvd_proto::peer::peer_client::PeerClient;
-use kvd_proto::peer::{HelloReply, HelloRequest};
+use kvd_proto::peer::{HealthReport, HelloReply, HelloRequest};
 use kvd_telemetry::metrics::PeerMeters;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -23,8 +23,9 @@ use tonic::{Request, Status};
 
 use super::address::Address;
 use super::dialer::Dialer;
-use super::identity::{self, Identity, PROTOCOL};
+use super::identity::{self, Identity, OTHER_CLUSTER, PROTOCOL};
 use super::line::{self, Line};
+use super::suspicion::Suspicion;
 use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_MESSAGE_BYTES_MAX};
 
 /// How long a host may take to accept a connection. Its operating system does that, however slow the member is.
@@ -83,10 +84,25 @@ pub(super) struct SharedPeers {
 #[derive(Default)]
 pub(super) struct Reached {
     pub(super) addresses: BTreeMap<MemberId, Address>,
+    pub(super) suspicions: BTreeMap<MemberId, Suspicion>,
     /// By member and purpose, with the URLs for which each was made.
     channels: BTreeMap<(MemberId, Lane), (Vec<String>, Channel)>,
     /// The minor version of the protocol with which each member was last heard.
     versions: BTreeMap<MemberId, u32>,
+    /// The result of the last greeting of each member.
+    standings: BTreeMap<MemberId, Standing>,
+}
+
+/// How another member regards this one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It does not respond, or does not know this data directory.
+    #[default]
+    Unknown,
+    /// It counts this member, with this data directory, among the members.
+    Accepted,
+    /// It belongs to another cluster.
+    Foreign,
 }
 
 /// How a call to a peer failed.
@@ -99,12 +115,20 @@ pub(crate) enum CallError {
     #[error("refused: {0}")]
     Refused(String),
     /// The call broke off, or failed at the peer.
-    #[error("no answer: {0}")]
+    #[error("no answer: {}", cause_of(.0))]
     Failed(Status),
     #[error("no answer: it closed the connection")]
     Closed,
     #[error("no answer: nothing within {0:?}")]
     Timeout(Duration),
+}
+
+/// The innermost cause; the status itself prints all layers of the transport as Rust values.
+fn cause_of(status: &Status) -> String {
+    let causes = std::iter::successors(status.source(), |error| (*error).source());
+    causes
+        .last()
+        .map_or_else(|| format!("{} ({:?})", status.message(), status.code()), ToString::to_string)
 }
 
 impl Peers {
@@ -151,6 +175,13 @@ impl Peers {
         reached.channels.retain(|(member, _), _| is_member(*member));
         reached.addresses.retain(|member, _| is_member(*member));
         reached.versions.retain(|member, _| is_member(*member));
+        reached.standings.retain(|member, _| is_member(*member));
+        reached.suspicions.retain(|member, _| is_member(*member));
+    }
+
+    /// Has the next gRPC calls to a member connect anew.
+    pub(super) fn drop_channels(&self, member: MemberId) {
+        self.reached().channels.retain(|(to, _), _| *to != member);
     }
 
     /// A client for one member and purpose, connected when first used.
@@ -203,6 +234,17 @@ impl Peers {
         Ok(self.hello(member, urls, greeting, limit).await?.protocol_minor)
     }
 
+    /// Asks a member for its health, which it tells without its disk. An earlier release tells none.
+    pub(crate) async fn ask_health(
+        &self,
+        member: MemberId,
+        urls: &[String],
+        limit: Duration,
+    ) -> Result<Option<HealthReport>, CallError> {
+        let greeting = HelloRequest { peer_urls: Vec::new(), ..self.greeting() };
+        Ok(self.hello(member, urls, greeting, limit).await?.health)
+    }
+
     async fn hello(
         &self,
         member: MemberId,
@@ -211,9 +253,27 @@ impl Peers {
         limit: Duration,
     ) -> Result<HelloReply, CallError> {
         let mut client = self.client(member, urls, Lane::Calls);
-        let reply = within(limit, client.hello(self.request(member, greeting))).await?;
-        self.heard_version(member, reply.protocol_minor);
-        Ok(reply)
+        let reply = within(limit, client.hello(self.request(member, greeting))).await;
+        let own = self.inner.own.incarnation;
+        let standing = match &reply {
+            Ok(reply) if reply.known_incarnation == own.0 && !reply.removed => Standing::Accepted,
+            Err(CallError::Refused(why)) if why.starts_with(OTHER_CLUSTER) => Standing::Foreign,
+            _ => Standing::Unknown,
+        };
+        self.reached().standings.insert(member, standing);
+        reply.inspect(|reply| self.heard_version(member, reply.protocol_minor))
+    }
+
+    /// Whether any other member accepted this one when it was last greeted.
+    pub(crate) fn is_accepted(&self) -> bool {
+        let is_other = |member: &MemberId| *member != self.inner.own.member_id;
+        let standings = &self.reached().standings;
+        standings.iter().any(|(member, it)| is_other(member) && *it == Standing::Accepted)
+    }
+
+    /// How a member regarded this one when it was last greeted.
+    pub(crate) fn standing_with(&self, member: MemberId) -> Standing {
+        self.reached().standings.get(&member).copied().unwrap_or_default()
     }
 
     /// Notes a member's minor version of the protocol.
@@ -233,6 +293,7 @@ impl Peers {
         let connected = tokio::time::timeout(ACCEPTS, self.inner.dialer.knock_any(&parsed)).await;
         let reason = match connected {
             Ok(Ok(())) => match self.greet(member, &urls, PEER_CONNECT_TIMEOUT).await {
+                Ok(reply) if reply.repairs_log => "it repairs its log".to_owned(),
                 Ok(_greeted) => "it answers".to_owned(),
                 Err(error) => error.to_string(),
             },

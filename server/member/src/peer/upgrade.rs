@@ -6,7 +6,7 @@ use std::error::Error;
 use std::io;
 
 use http::header::{CONNECTION, HOST, UPGRADE};
-use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvd_core::ids::MemberId;
@@ -30,8 +30,22 @@ pub const READS: &str = "/kvd/peer/reads";
 /// The same for a follower's renewals of leases.
 pub const RENEWALS: &str = "/kvd/peer/renewals";
 
+/// The same for reports on how well a member could lead.
+pub const REPORTS: &str = "/kvd/peer/reports";
+
 /// The protocol's name.
 pub const PROTOCOL: HeaderValue = HeaderValue::from_static("kvd-frames");
+
+/// The header by which a member says, as it accepts a connection, that it honors the claims of forwarded proposals. Only
+/// the connection can prove this: the member may have been restarted with an earlier release since it was last heard.
+pub const CLAIMS: HeaderName = HeaderName::from_static("kvd-claims");
+
+/// A connection for frames.
+pub(super) struct Upgraded {
+    pub(super) frames: Frames,
+    /// See [`CLAIMS`].
+    pub(super) honors_claims: bool,
+}
 
 impl Peers {
     /// A new connection for frames at this path; `None` if the member does not know them.
@@ -40,7 +54,7 @@ impl Peers {
         to: MemberId,
         urls: &[String],
         path: &'static str,
-    ) -> Result<Option<Frames>, CallError> {
+    ) -> Result<Option<Upgraded>, CallError> {
         let io = self.connect(to, urls).await.map_err(CallError::NotSent)?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(io)).await.map_err(not_sent)?;
@@ -56,14 +70,17 @@ impl Peers {
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             return self.refused(answer.headers());
         }
+        let honors_claims = answer.headers().contains_key(CLAIMS);
         let upgraded = hyper::upgrade::on(answer).await.map_err(not_sent)?;
         let parts = upgraded.downcast::<TokioIo<BoxIo>>();
         let parts = parts.map_err(|_other| not_sent("another connection"))?;
-        Ok(Some(Frames::new(parts.io.into_inner(), parts.read_buf)))
+        let frames =
+            Frames::new(parts.io.into_inner(), parts.read_buf).counted(self.meters().with(to));
+        Ok(Some(Upgraded { frames, honors_claims }))
     }
 
     /// Reads the refusal in these headers. `None` if the member does not know the path.
-    fn refused(&self, headers: &HeaderMap) -> Result<Option<Frames>, CallError> {
+    fn refused(&self, headers: &HeaderMap) -> Result<Option<Upgraded>, CallError> {
         line::hear(headers, self.removal());
         match Status::from_header_map(headers) {
             Some(status) if status.code() != Code::Unimplemented => Err(status.into()),

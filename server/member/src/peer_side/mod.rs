@@ -5,7 +5,8 @@ mod fork;
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use futures_util::Stream;
@@ -17,9 +18,7 @@ use kvd_proto::members::ProgressReply;
 use kvd_proto::peer;
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::Level;
-use kvd_telemetry::metrics::PeerMeters;
-use prometheus_client::metrics::counter::Counter;
-use tokio::sync::watch;
+use kvd_telemetry::metrics::{PeerMeters, Traffic};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
@@ -28,6 +27,8 @@ use crate::apply::Applier;
 use crate::cluster::Cluster;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
+use crate::handover::Reason;
+use crate::health::Health;
 use crate::leases::Leases;
 use crate::peer::identity::{Identity, PROTOCOL, PeerCaller};
 use crate::peer::{identity, line, wire};
@@ -45,9 +46,12 @@ pub(crate) struct Parts {
     pub(crate) own: Identity,
     /// A random number that distinguishes this process from another one with the same data directory.
     pub(crate) process: u64,
-    pub(crate) log: RaftLog,
+    /// Whether an earlier process with this data directory became ready, so that the others have accepted it once.
+    pub(crate) has_served: bool,
+    /// `None` if the log is damaged or missing.
+    pub(crate) log: Option<RaftLog>,
     pub(crate) snapshot_sender: SnapshotSender,
-    pub(crate) space: watch::Receiver<Level>,
+    pub(crate) health: Health,
     pub(crate) fatal: FatalSignal,
     pub(crate) fence: Fence,
     pub(crate) meters: PeerMeters,
@@ -59,6 +63,8 @@ pub struct PeerSide {
     state: OnceLock<Applier>,
     alone: OnceLock<Alone>,
     running: OnceLock<Running>,
+    repairs_log: AtomicBool,
+    other_receiver_logged: Once,
 }
 
 /// This member is the only voter since an entry that its state does not have yet.
@@ -81,7 +87,19 @@ pub(crate) struct Running {
 impl PeerSide {
     /// The peer side of a member that is just starting.
     pub(crate) fn new(parts: Parts) -> Self {
-        Self { parts, state: OnceLock::new(), alone: OnceLock::new(), running: OnceLock::new() }
+        Self {
+            parts,
+            state: OnceLock::new(),
+            alone: OnceLock::new(),
+            running: OnceLock::new(),
+            repairs_log: AtomicBool::new(false),
+            other_receiver_logged: Once::new(),
+        }
+    }
+
+    /// Tells the other members that this one has lost its log, until consensus runs.
+    pub(crate) fn note_repair(&self) {
+        self.repairs_log.store(true, Ordering::Relaxed);
     }
 
     /// A random number that distinguishes this process from another one with the same data directory.
@@ -95,9 +113,25 @@ impl PeerSide {
         let _set_twice = self.alone.set(Alone { since, members });
     }
 
-    /// Counts the bytes of entries and heartbeats that come from this member.
-    pub fn received_from(&self, member: MemberId) -> Counter {
-        self.parts.meters.from(member)
+    /// The metrics of the traffic with a member.
+    pub fn traffic(&self, member: MemberId) -> Traffic {
+        self.parts.meters.with(member)
+    }
+
+    /// Logs once if a caller expects another member at this address, and no member accepts this one any more. Then the
+    /// cluster was restored or founded anew without it. Start scripts look for etcd's words, and delete the data, so
+    /// the call alone is not enough: a member that catches up calls former members too.
+    pub fn log_other_receiver(&self, metadata: &MetadataMap) {
+        let Some(expected) = identity::other_receiver(metadata, &self.parts.own) else { return };
+        let is_rejected = self.running.get().is_some_and(|it| !it.cluster.peers.is_accepted());
+        if is_rejected && self.parts.has_served {
+            self.other_receiver_logged.call_once(|| {
+                tracing::warn!(
+                    member = %self.parts.own.member_id, %expected,
+                    "ignored streaming request; ID mismatch: the cluster expects another member at this peer URL"
+                );
+            });
+        }
     }
 
     /// Notes that a member closed its stream of entries or heartbeats.
@@ -171,6 +205,7 @@ impl PeerSide {
         }
         let acknowledged =
             running.and_then(|own| own.cluster.raft.acknowledged_by(caller.member_id));
+        let log = self.parts.log.as_ref();
         peer::HelloReply {
             protocol_major: PROTOCOL.0,
             protocol_minor: PROTOCOL.1,
@@ -178,21 +213,23 @@ impl PeerSide {
             incarnation: self.parts.own.incarnation.0,
             known_incarnation: known.map_or(0, |incarnation| incarnation.0),
             removed: self.removed(caller.member_id),
-            committed: self.parts.log.state().committed.max(applied).map(wire::to_log_id),
+            committed: log.and_then(|log| log.state().committed).max(applied).map(wire::to_log_id),
             acknowledged: acknowledged.map(wire::to_log_id),
-            vote: raft::ballot(&self.parts.log),
+            vote: log.and_then(raft::ballot),
+            repairs_log: running.is_none() && self.repairs_log.load(Ordering::Relaxed),
             process: self.parts.process,
+            health: Some(self.parts.health.report()),
         }
     }
 
     /// Serves entries or a heartbeat from the leader.
     pub async fn append(&self, request: peer::AppendRequest) -> Result<peer::AppendReply, Status> {
-        if !request.entries.is_empty() && *self.parts.space.borrow() == Level::Critical {
-            return Err(Status::unavailable("this member's device is full"));
+        if !request.entries.is_empty() {
+            self.check_disk()?;
         }
         if let Some(state) = self.state.get()
             && let Some(fork) = fork::found(&request, state.published().at())
-            && raft::is_followed(&self.parts.log, request.vote)
+            && self.parts.log.as_ref().is_some_and(|log| raft::is_followed(log, request.vote))
             && !active(Mutant::ForkFollowed)
         {
             self.parts.fatal.raise(fork.to_string());
@@ -215,6 +252,39 @@ impl PeerSide {
             return Ok(peer::TransferLeaderReply { refused: DIVERGED.to_owned() });
         }
         self.running()?.cluster.raft.serve_transfer(request).await
+    }
+
+    /// Hands leadership over for a voter that has lost its log, unless the term that it names is over already.
+    pub async fn end_term(
+        &self,
+        caller: MemberId,
+        request: peer::EndTermRequest,
+    ) -> Result<peer::EndTermReply, Status> {
+        self.check_fence()?;
+        let cluster = &self.running()?.cluster;
+        let entry = request.entry.and_then(wire::from_log_id);
+        let entry = entry.ok_or_else(|| Status::invalid_argument("no entry"))?;
+        let has_entry = cluster.published.applied() >= entry.index;
+        let votes = cluster.view().membership().1.is_voter(caller);
+        if votes && cluster.raft.term() == entry.term {
+            let name = cluster.name_of(caller);
+            tracing::warn!(member = %caller, name, "a member has lost its log; handing leadership over for its repair");
+            if let Err(error) = cluster.handovers.resign(Reason::Requested).await {
+                tracing::debug!(%error, "leadership was not handed over; the member asks again");
+            }
+        }
+        Ok(peer::EndTermReply { is_learner: has_entry && !votes })
+    }
+
+    /// Takes another member's report, and responds with this member's.
+    pub fn exchange(
+        &self,
+        caller: MemberId,
+        report: &peer::Report,
+    ) -> Result<peer::Report, Status> {
+        let handovers = &self.running()?.cluster.handovers;
+        handovers.note_call(caller, report);
+        Ok(handovers.report())
     }
 
     /// Serves proposals that a follower forwards.
@@ -320,9 +390,11 @@ impl PeerSide {
         leader: MemberId,
         stream: Streaming<peer::SnapshotChunk>,
     ) -> Result<peer::InstallSnapshotReply, Status> {
+        // The transfer would not end, and meanwhile keep the leader from compacting its state and purging its log.
+        self.check_stall(self.parts.health.disk().stalled)?;
         let incoming = Incoming::begin(stream).await?;
         self.ensure_undisputed(leader, incoming.members()).await?;
-        self.running()?.cluster.raft.serve_snapshot(incoming).await
+        self.running()?.cluster.raft.serve_snapshot(incoming, self.traffic(leader).received).await
     }
 
     /// Refuses the leader's state while another member's differs from it and no majority decides which one is right: by
@@ -384,6 +456,24 @@ impl PeerSide {
     /// The point from which an incremental snapshot could extend this member's state.
     pub fn snapshot_base(&self) -> Result<peer::SnapshotBaseReply, Status> {
         Ok(self.running()?.cluster.raft.serve_snapshot_base())
+    }
+
+    /// Refuses entries that the log cannot write. The leader repeats those that get no answer, so during a stall they
+    /// would pile up here, each time on a new connection.
+    fn check_disk(&self) -> Result<(), Status> {
+        let disk = self.parts.health.disk_watch();
+        if disk.space() == Level::Critical {
+            return Err(Status::unavailable("this member's device is full"));
+        }
+        self.check_stall(disk.log.running())
+    }
+
+    /// Refuses after a wait for the disk that is longer than the leader's timeout.
+    fn check_stall(&self, waited: Duration) -> Result<(), Status> {
+        if waited >= 2 * self.parts.health.stall_limit() {
+            return Err(Status::unavailable("this member's device is stalled"));
+        }
+        Ok(())
     }
 
     /// Refuses a call that needs the state, if that is wrong. The code tells the caller that nothing was done.

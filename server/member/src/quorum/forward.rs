@@ -2,10 +2,12 @@
 //!
 //! Proposals that arrive together are sent together, because a call costs more than its contents. A call to another
 //! member has one of three results for the proposals in it: each has its own outcome, no log has any of them, or their
-//! outcome is unknown. Only in the second case are they tried again, or they could be applied twice.
+//! outcome is unknown. In the last case this member's own log may still show it ([`Receipt`]). A proposal is tried
+//! again only if it is never committed, or it could be applied twice.
 
 mod line;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,17 +19,20 @@ use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Outcome;
 use kvd_proto::peer::{self, ChangeMembersRequest};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::line::Line;
 use super::attempt::Attempt;
+use super::rates::Rates;
 use crate::apply::Published;
 use crate::cluster::Cluster;
 use crate::config::NodeLimits;
 use crate::error::Unavailable;
-use crate::limits::{FORWARD_BYTES_MAX, FORWARD_PROPOSALS_MAX};
+use crate::fair::{Throttle, Turn};
+use crate::limits::{FORWARD_BYTES_MAX, FORWARD_PROPOSALS_MAX, WRITE_WINDOW_MIN};
 use crate::peer::pool::{CallError, Peers, within};
-use crate::raft::{Leadership, Raft};
+use crate::raft::{Leadership, Raft, Receipt};
+use crate::refusals::Refusals;
 
 /// Calls the leader.
 #[derive(Clone)]
@@ -35,6 +40,8 @@ struct ToLeader {
     raft: Raft,
     peers: Peers,
     published: Published,
+    rates: Arc<Rates>,
+    throttle: Arc<Throttle>,
     /// How long to wait for an answer.
     timeout: Duration,
     /// How long to wait for the old leader's answer once another member leads; it still answers if it handed leadership
@@ -52,28 +59,51 @@ pub(crate) struct Forwarder {
 
 /// A proposal whose caller waits for the outcome.
 struct Handed {
+    demand: Option<peer::Demand>,
     proposal: Bytes,
     answer: oneshot::Sender<Attempt>,
 }
 
 impl Forwarder {
     /// Also returns the task that gathers proposals.
-    pub(crate) fn new(cluster: Cluster, limits: &NodeLimits) -> (Self, BoxFuture<'static, ()>) {
-        let Cluster { raft, peers, published } = cluster;
+    pub(crate) fn new(
+        cluster: Cluster,
+        limits: &NodeLimits,
+        refusals: Refusals,
+    ) -> (Self, BoxFuture<'static, ()>) {
+        let Cluster { raft, peers, published, .. } = cluster;
         let last_word = Duration::from_millis(limits.election_ms / 10);
-        let to_leader =
-            ToLeader { raft, peers, published, timeout: limits.request_timeout(), last_word };
+        let rates = Arc::new(Rates::new(refusals));
+        let to_leader = ToLeader {
+            raft,
+            peers,
+            published,
+            rates,
+            throttle: Arc::new(Throttle::new(WRITE_WINDOW_MIN)),
+            timeout: limits.request_timeout(),
+            last_word,
+        };
         let (queue, handed) = mpsc::channel(FORWARD_PROPOSALS_MAX);
         (Self { to_leader: to_leader.clone(), queue }, Box::pin(gather(to_leader, handed)))
     }
 
+    /// Gives the turns for proposals.
+    pub(super) fn throttle(&self) -> &Throttle {
+        &self.to_leader.throttle
+    }
+
     /// Has the leader append a proposal, and waits until its outcome is visible here too.
-    pub(crate) async fn propose(&self, proposal: Bytes) -> Attempt {
+    pub(crate) async fn propose(&self, turn: &Turn, proposal: Bytes) -> Attempt {
         let (answer, attempt) = oneshot::channel();
-        if self.queue.send(Handed { proposal, answer }).await.is_err() {
+        if self.queue.send(Handed { demand: turn.demand(), proposal, answer }).await.is_err() {
             return Attempt::Refused(Unavailable::Stopped);
         }
         attempt.await.unwrap_or(Attempt::Unknown)
+    }
+
+    /// The rate limits, which also count the proposals that other members forward to this one.
+    pub(super) fn rates(&self) -> &Rates {
+        &self.to_leader.rates
     }
 
     /// Has the leader change the membership.
@@ -101,7 +131,10 @@ async fn gather(to_leader: ToLeader, mut handed: mpsc::Receiver<Handed>) {
     loop {
         let first = tokio::select! {
             biased;
-            () = line.serve() => continue,
+            () = line.serve() => {
+                line.mend().await;
+                continue;
+            }
             first = handed.recv() => match first {
                 Some(first) => first,
                 None => return,
@@ -121,7 +154,7 @@ async fn gather(to_leader: ToLeader, mut handed: mpsc::Receiver<Handed>) {
                 tokio::spawn(to_leader.clone().append_here(together));
             }
             Some(leadership) => line.send(leadership, together).await,
-            None => to_leader.settle_later(together, Err(Failed::NotAppended)),
+            None => to_leader.settle_later(together, Err(Failed::NotAppended), None),
         }
     }
 }
@@ -131,23 +164,65 @@ fn proposals(together: &[Handed]) -> Vec<Bytes> {
 }
 
 impl ToLeader {
-    async fn append_here(self, together: Vec<Handed>) {
+    async fn append_here(self, mut together: Vec<Handed>) {
+        self.refuse_beyond_rates(&mut together);
+        if together.is_empty() {
+            return;
+        }
         let written = self.raft.write(proposals(&together)).await;
-        self.settle(together, Ok(written.into_iter().map(Attempt::from).collect())).await;
+        self.settle(together, written.into_iter().map(Attempt::from).collect()).await;
+    }
+
+    fn refuse_beyond_rates(&self, together: &mut Vec<Handed>) {
+        let view = self.published.view();
+        if !view.quotas().has_rates() {
+            return;
+        }
+        let is_beyond = |handed: &mut Handed| {
+            let proposal = codec::decode_proposal(handed.proposal.clone());
+            proposal.is_ok_and(|proposal| !self.rates.admit(&view, &proposal))
+        };
+        for handed in together.extract_if(.., is_beyond) {
+            let _gave_up = handed.answer.send(Attempt::Refused(Unavailable::TooManyRequests));
+        }
     }
 
     /// Settles on another task, so that the next proposals do not wait.
-    fn settle_later(&self, together: Vec<Handed>, attempts: Result<Vec<Attempt>, Failed>) {
+    fn settle_later(
+        &self,
+        together: Vec<Handed>,
+        attempts: Result<Vec<Attempt>, Failed>,
+        receipt: Option<Receipt>,
+    ) {
+        let mut attempts =
+            attempts.unwrap_or_else(|failed| together.iter().map(|_| failed.into()).collect());
+        // Outcomes that the leader left out are unknown.
+        attempts.resize_with(together.len(), || Attempt::Unknown);
+        let receipt = receipt.filter(|_| attempts.iter().any(|it| matches!(it, Attempt::Unknown)));
         let to_leader = self.clone();
-        tokio::spawn(async move { to_leader.settle(together, attempts).await });
+        tokio::spawn(async move {
+            if let Some(receipt) = receipt {
+                Box::pin(to_leader.look_up(&mut attempts, receipt)).await;
+            }
+            to_leader.settle(together, attempts).await;
+        });
+    }
+
+    /// Takes unknown outcomes from this member's own log. It shows a proposal's absence only under a new leader, so this
+    /// waits for as long as an election may take.
+    async fn look_up(&self, attempts: &mut [Attempt], mut receipt: Receipt) {
+        let deadline = Instant::now() + 2 * self.raft.round_timeout();
+        for (at, attempt) in attempts.iter_mut().enumerate() {
+            if matches!(attempt, Attempt::Unknown)
+                && let Ok(fate) = timeout_at(deadline, receipt.fate(at)).await
+            {
+                *attempt = fate.into();
+            }
+        }
     }
 
     /// Answers the callers, once what was applied is visible here.
-    async fn settle(&self, together: Vec<Handed>, attempts: Result<Vec<Attempt>, Failed>) {
-        let mut attempts = match attempts {
-            Ok(attempts) => attempts,
-            Err(failed) => together.iter().map(|_| failed.into()).collect(),
-        };
+    async fn settle(&self, together: Vec<Handed>, mut attempts: Vec<Attempt>) {
         // A client that was told of its write must be able to read it here. All callers wait for the last entry, so
         // that they are woken once. Each caller has an earlier deadline than this one.
         let last = attempts.iter().filter_map(applied_at).max().unwrap_or_default();
@@ -167,8 +242,6 @@ impl ToLeader {
                 }
             }
         }
-        // Outcomes that the leader left out are unknown.
-        attempts.resize_with(together.len(), || Attempt::Unknown);
         for (handed, attempt) in together.into_iter().zip(attempts) {
             let _gave_up = handed.answer.send(attempt);
         }

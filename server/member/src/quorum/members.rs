@@ -21,6 +21,8 @@ use super::propose::refusal;
 use crate::cluster::Cluster;
 use crate::config::MemberConfig;
 use crate::error::{RequestError, Unavailable};
+use crate::handover;
+use crate::raft::HandoverError;
 
 /// Pause before a leader checks again whether enough members answer.
 const RETRY: Duration = Duration::from_millis(100);
@@ -110,11 +112,12 @@ impl MemberChanges {
     /// A leader that is to be removed hands leadership over first, and the next leader removes it. So the cluster
     /// always has a leader.
     async fn leave_lead(&self) -> Attempt {
-        let Some(target) = self.cluster.raft.transfer_targets().into_iter().next() else {
-            return Attempt::Refused(Unavailable::Unhealthy);
-        };
-        if let Err(error) = self.cluster.raft.hand_over(target).await {
-            tracing::warn!(%error, %target, "this leader is to be removed, but could not hand over leadership");
+        match self.cluster.handovers.resign(handover::Reason::Removed).await {
+            Ok(_next) => {}
+            Err(HandoverError::NoSuccessor) => return Attempt::Refused(Unavailable::Unhealthy),
+            Err(error) => {
+                tracing::warn!(%error, "this leader is to be removed, but could not hand over leadership");
+            }
         }
         Attempt::NotAppended
     }

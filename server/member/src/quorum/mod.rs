@@ -6,4 +6,5 @@ pub(crate) mod forward;
 pub(crate) mod members;
 pub(crate) mod progress;
 pub(crate) mod propose;
+mod rates;
 pub(crate) mod reads;

@@ -12,9 +12,10 @@ use kvd_core::codec;
 use kvd_core::command::Proposal;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::{Applied, Rejection};
+use kvd_core::view::View;
 use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Reply;
-use kvd_proto::peer::{NotAppended, Outcome, ProposeReply, ProposeRequest};
+use kvd_proto::peer::{Load, NotAppended, Outcome, ProposeReply, ProposeRequest};
 use kvd_storage::space::Level;
 use kvd_telemetry::traces::Traces;
 use prost::Message as _;
@@ -22,14 +23,15 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
-use super::attempt::until_applied;
+use super::attempt::{timed_out, until_applied};
 use super::forward::Forwarder;
 use crate::budget::holding;
 use crate::cluster::Cluster;
 use crate::config::{NodeLimits, World};
 use crate::error::{RequestError, Unavailable};
+use crate::fair::{Demand, Turn};
 use crate::limits::{APPLY_GAP_MAX, PEER_MESSAGE_BYTES_MAX, PROPOSAL_BYTES_IN_FLIGHT_MAX};
-use crate::raft::WriteError;
+use crate::raft::{Proposed, WriteError};
 
 /// Proposes on behalf of this member's clients, and of the other members' clients when this member leads.
 pub(crate) struct Proposer {
@@ -100,9 +102,13 @@ impl Proposer {
 
     /// Proposes a command, and waits until its result is visible here. A command with a request id is applied once,
     /// however often it is proposed.
-    pub(crate) async fn propose(&self, proposal: Bytes) -> Result<Applied, RequestError> {
+    pub(crate) async fn propose(
+        &self,
+        demand: Demand,
+        proposal: Bytes,
+    ) -> Result<Applied, RequestError> {
         let pending = Pending::new(&self.pending);
-        let result = self.propose_encoded(proposal).await;
+        let result = self.propose_encoded(demand, proposal).await;
         drop(pending);
         if result.is_err() {
             self.failed.fetch_add(1, Ordering::Relaxed);
@@ -119,13 +125,35 @@ impl Proposer {
         }
     }
 
-    async fn propose_encoded(&self, proposal: Bytes) -> Result<Applied, Unavailable> {
+    async fn propose_encoded(
+        &self,
+        demand: Demand,
+        proposal: Bytes,
+    ) -> Result<Applied, Unavailable> {
+        let throttle = self.forwarder.throttle();
+        let turn = match throttle.try_enter(demand) {
+            Some(turn) => turn,
+            None => Box::pin(self.wait_for_turn(demand)).await?,
+        };
         self.check_gap()?;
         let deadline = Instant::now() + self.timeout;
         let _permit = timeout_at(deadline, self.permit(proposal.len()))
             .await
             .map_err(|_elapsed| Unavailable::TooManyRequests)??;
-        until_applied(&self.cluster, deadline, || self.forwarder.propose(proposal.clone())).await
+        let attempt = || self.forwarder.propose(&turn, proposal.clone());
+        let applied = until_applied(&self.cluster, deadline, attempt).await?;
+        throttle.leave(turn, || self.cluster.leads());
+        Ok(applied)
+    }
+
+    async fn wait_for_turn(&self, demand: Demand) -> Result<Turn, Unavailable> {
+        let before = self.cluster.raft.leader();
+        let turn = timeout(self.timeout, self.forwarder.throttle().enter(demand)).await;
+        turn.map_err(|_elapsed| match timed_out(&self.cluster, before) {
+            Unavailable::Timeout => Unavailable::TooManyRequests,
+            // The writes in flight lacked a leader, so the load is not to blame.
+            other => other,
+        })
     }
 
     /// Answers a member that forwarded proposals. Only the leader does this; it never forwards them again.
@@ -133,26 +161,51 @@ impl Proposer {
     /// Proposals that this member cannot decode are refused: once in the log, such an entry would stop every member
     /// that applies it. Its first byte could also be taken for another kind of entry, as the encoded membership starts
     /// with a byte of its own.
-    pub(crate) async fn serve(&self, request: ProposeRequest) -> Result<ProposeReply, Status> {
+    pub(crate) async fn serve(&self, mut request: ProposeRequest) -> Result<ProposeReply, Status> {
+        let (load, begun) = (request.load.take(), Instant::now());
         let is_full = *self.space.borrow() <= Level::Low;
+        let is_leaving = is_full && self.cluster.handovers.is_leaving();
         let _steps = self.traces.steps("propose", &request.proposals);
-        let mut proposals = Vec::with_capacity(request.proposals.len());
-        let mut refused = Vec::with_capacity(request.proposals.len());
-        for proposal in request.proposals {
-            let read = codec::decode_proposal(proposal.clone())
+        let Some(forwarded) = self.cluster.raft.arrivals().accept(request) else {
+            // Without outcomes, the caller looks for them in its log.
+            return Ok(ProposeReply::default());
+        };
+        let mut proposals = Vec::with_capacity(forwarded.len());
+        let mut refused = Vec::with_capacity(forwarded.len());
+        let view = self.cluster.view();
+        for proposal in forwarded {
+            let read = codec::decode_proposal(proposal.bytes.clone())
                 .map_err(|error| Status::invalid_argument(format!("proposal: {error}")))?;
-            refused.push(is_full && read.command.grows());
-            if !refused.last().is_some_and(|refused| *refused) {
+            let reason = self.screen(&view, is_full, &read);
+            refused.push(reason);
+            if reason.is_none() {
                 proposals.push(proposal);
             }
         }
+        drop(view);
         let mut written = self.serve_here(proposals).await.into_iter();
         let outcome = |refused| match refused {
-            true => refusal(Reason::NoSpace),
-            false => written.next().unwrap_or_else(unknown),
+            Some(Reason::NoSpace) if is_leaving => refusal(Reason::NotLeader),
+            Some(reason) => refusal(reason),
+            None => written.next().unwrap_or_else(unknown),
         };
-        let reply = ProposeReply { outcomes: refused.into_iter().map(outcome).collect() };
-        Ok(fit(reply, PEER_MESSAGE_BYTES_MAX))
+        let outcomes: Vec<_> = refused.into_iter().map(outcome).collect();
+        // A refusal is quicker than any write, and would be taken for the latency without a queue.
+        let is_applied = outcomes.iter().any(|it| matches!(it.result, Some(Reply::Applied(_))));
+        let load =
+            load.map(|load| if is_applied { load } else { Load { demands: Vec::new(), ..load } });
+        let allotment = load.map(|load| self.forwarder.throttle().served(&load, begun));
+        Ok(fit(ProposeReply { outcomes, allotment }, PEER_MESSAGE_BYTES_MAX))
+    }
+
+    /// Why a forwarded proposal must stay out of the log.
+    fn screen(&self, view: &View, is_disk_full: bool, proposal: &Proposal) -> Option<Reason> {
+        if is_disk_full && proposal.command.grows() {
+            return Some(Reason::NoSpace);
+        }
+        let is_admitted =
+            active(Mutant::RateSkipsForwarded) || self.forwarder.rates().admit(view, proposal);
+        (!is_admitted).then_some(Reason::TooManyRequests)
     }
 
     /// Admits no more proposals, and waits until those from other members are answered: if consensus ended before, the
@@ -165,12 +218,12 @@ impl Proposer {
         self.in_flight.close();
     }
 
-    async fn serve_here(&self, proposals: Vec<Bytes>) -> Vec<Outcome> {
+    async fn serve_here(&self, proposals: Vec<Proposed>) -> Vec<Outcome> {
         let refuse = |reason| proposals.iter().map(|_| refusal(reason)).collect();
         if self.check_gap().is_err() {
             return refuse(Reason::TooManyRequests);
         }
-        let Ok(_permit) = self.permit(proposals.iter().map(Bytes::len).sum()).await else {
+        let Ok(_permit) = self.permit(proposals.iter().map(|it| it.bytes.len()).sum()).await else {
             return refuse(Reason::Stopped);
         };
         let written = self.cluster.raft.write(proposals).await.into_iter();
@@ -253,7 +306,7 @@ mod tests {
     #[test]
     fn an_answer_that_is_too_large_takes_no_other_with_it() {
         let outcomes = vec![deleted(1, 10), deleted(2, 900), deleted(3, 400), unknown()];
-        let whole = ProposeReply { outcomes };
+        let whole = ProposeReply { outcomes, allotment: None };
         assert_eq!(fit(whole.clone(), 2000), whole);
         let fitting = fit(whole.clone(), 1000);
         assert!(fitting.encoded_len() <= 1000);

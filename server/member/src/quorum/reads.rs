@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kvd_core::ids::Index;
+use kvd_core::ids::{Index, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::ReadIndexRequest;
 use kvd_telemetry::metrics::ReadMeters;
@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::error::Unavailable;
 use crate::peer::link::LeaderLink;
 use crate::peer::pool::Peers;
-use crate::raft::{Leadership, Raft};
+use crate::raft::Raft;
 
 /// Readers that may wait for a round to start; more wait to be let in.
 const WAITING_MAX: usize = 65_536;
@@ -61,7 +61,6 @@ impl ReadRounds {
     }
 
     async fn confirmed(&self, deadline: Instant) -> Result<Index, Unavailable> {
-        let before = self.raft.leader();
         let mut changes = None;
         loop {
             match tokio::time::timeout_at(deadline, self.one_round()).await {
@@ -73,9 +72,6 @@ impl ReadRounds {
                 Ok(Ok(None)) => {}
                 Ok(Err(stopped)) => return Err(stopped),
                 Err(_elapsed) => return Err(Unavailable::Timeout),
-            }
-            if changed(before, self.raft.leader()) {
-                return Err(Unavailable::LeaderChanged);
             }
             let pause = Instant::now() + RETRY;
             if pause >= deadline {
@@ -92,11 +88,6 @@ impl ReadRounds {
         self.join.send(sender).await.map_err(|_closed| Unavailable::Stopped)?;
         receiver.await.map_err(|_closed| Unavailable::Stopped)
     }
-}
-
-/// Whether another leader took over while a read waited. The read then ends with an error on which clients try again.
-fn changed(before: Option<Leadership>, now: Option<Leadership>) -> bool {
-    matches!((before, now), (Some(before), Some(now)) if before != now)
 }
 
 struct Driver {
@@ -122,17 +113,24 @@ impl Driver {
 
     async fn read_index(&mut self) -> Option<Index> {
         let leadership = self.raft.leader()?;
-        if leadership.leader == self.raft.own_id() {
-            return self.raft.read_index().await;
-        }
-        let request = ReadIndexRequest { follows: self.raft.followed() };
-        let reply = self.leader.ask(leadership.leader, request);
-        // A lost leader does not answer. Once another member leads, an answer of the old leader is worthless.
-        let reply = tokio::select! {
+        // A lost leader does not answer, nor does this member's own consensus while it waits for a stalled disk.
+        tokio::select! {
             biased;
-            reply = tokio::time::timeout(self.raft.round_timeout(), reply) => reply.ok()?.ok()?,
-            () = self.raft.superseded(leadership, Duration::ZERO) => return None,
-        };
-        (reply.index > 0).then_some(Index(reply.index))
+            index = ask(&self.raft, &mut self.leader, leadership.leader) => index,
+            () = self.raft.superseded(leadership, Duration::ZERO) => None,
+        }
     }
+}
+
+async fn ask(
+    raft: &Raft,
+    link: &mut LeaderLink<ReadIndexRequest>,
+    leader: MemberId,
+) -> Option<Index> {
+    if leader == raft.own_id() {
+        return raft.read_index().await;
+    }
+    let reply = link.ask(leader, ReadIndexRequest { follows: raft.followed() });
+    let reply = tokio::time::timeout(raft.round_timeout(), reply).await.ok()?.ok()?;
+    (reply.index > 0).then_some(Index(reply.index))
 }

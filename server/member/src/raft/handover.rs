@@ -1,96 +1,99 @@
-//! Transfer of leadership to another member.
+//! Transfer of leadership to another member. No step waits for this member's own disk: the other voters commit the
+//! writes in flight, and elect the successor.
 
-use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kvd_core::ids::MemberId;
-use openraft::Instant as _;
+use kvd_core::ids::{Index, MemberId};
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::{ConsensusError, LOOK, Raft};
+use super::{ConsensusError, LOOK, Leadership, Raft};
 
 /// Why leadership was not handed over.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandoverError {
+    #[error("no other voter can take over")]
+    NoSuccessor,
     #[error("no other member took over in time")]
     Timeout,
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
 }
 
+/// Whether this member admits writes: it admits none during a handover. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct Admission {
+    handovers: Arc<AtomicUsize>,
+}
+
+/// Keeps writes out until it is dropped.
+struct Closed<'a>(&'a Admission);
+
+impl Admission {
+    pub(super) fn is_open(&self) -> bool {
+        self.handovers.load(Ordering::Relaxed) == 0
+    }
+
+    fn close(&self) -> Closed<'_> {
+        self.handovers.fetch_add(1, Ordering::Relaxed);
+        Closed(self)
+    }
+}
+
+impl Drop for Closed<'_> {
+    fn drop(&mut self) {
+        self.0.handovers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Raft {
-    /// Voters other than this member that answered within an election timeout, those with most of the log first. Only
-    /// they may be handed leadership: openraft stops leading at once, and never resumes if the target does not answer.
-    pub(crate) fn transfer_targets(&self) -> Vec<MemberId> {
-        let metrics = self.inner.metrics();
-        let metrics = metrics.borrow_watched();
-        let (Some(replication), Some(heartbeat)) = (&metrics.replication, &metrics.heartbeat)
-        else {
-            return Vec::new();
-        };
-        let age_max = Duration::from_millis(self.config.election_ms);
-        let answered = |id| {
-            let at = heartbeat.get(id).and_then(Option::as_ref);
-            at.is_some_and(|at| at.elapsed() <= age_max)
-        };
-        let voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
-        let mut targets: Vec<_> = replication
-            .iter()
-            .filter(|(id, matched)| {
-                **id != self.config.member_id.0
-                    && voters.contains(id)
-                    && matched.is_some()
-                    && answered(*id)
-            })
-            .map(|(id, matched)| (*matched, MemberId(*id)))
-            .collect();
-        targets.sort_by_key(|(matched, _)| Reverse(*matched));
-        targets.into_iter().map(|(_, id)| id).collect()
-    }
-
-    /// Waits until a member has all entries that are in this leader's log now, or until this member stops leading.
-    pub(crate) async fn until_caught_up(&self, member: MemberId) {
-        let last = self.last();
-        let lacks_entries = || self.acknowledged_by(member).is_none_or(|at| at.index < last);
-        while self.own_leadership().is_some() && lacks_entries() {
-            sleep(LOOK).await;
-        }
-    }
-
-    /// Hands leadership to that member and waits until another member leads, for at most an election timeout. Returns
-    /// the new leader, or why there is none.
-    pub(crate) async fn hand_over(&self, target: MemberId) -> Result<MemberId, HandoverError> {
-        let limit = Duration::from_millis(self.config.election_ms);
-        let in_time = timeout(limit, self.offer_leadership(target)).await;
-        Ok(in_time.map_err(|_elapsed| HandoverError::Timeout)??)
-    }
-
-    /// The same without a time limit. The offer is repeated, because openraft makes it once, and gives it up if the
-    /// target's disk needs a quarter of an election timeout.
-    pub(crate) async fn offer_leadership(
+    /// Hands this leadership to a voter, and returns the next leader. The caller limits the time.
+    ///
+    /// openraft stops leading with its first offer, and never resumes. So the offer is made only once the target has
+    /// the whole log. If the future is dropped before that, this member leads on.
+    pub(crate) async fn hand_over(
         &self,
+        leadership: Leadership,
         target: MemberId,
     ) -> Result<MemberId, ConsensusError> {
-        let pause = Duration::from_millis(self.config.election_ms) / 4;
+        // A slow target catches up while writes go on.
+        let last = self.last();
+        self.until_acknowledged(leadership, target, || last).await;
+        let _closed = self.admission.close();
+        self.until_acknowledged(leadership, target, || self.last()).await;
+        // The writes in flight get their answers, unless the applier hangs.
+        let applied = self.applier.published().at_least(self.last());
+        let _in_time = timeout(self.round_timeout() / 10, applied).await.is_ok();
         loop {
-            if self.transfer_targets().contains(&target) {
+            // The offer is repeated, because openraft makes it once, and gives it up if the target's disk is slow.
+            if self.own_leadership() == Some(leadership) {
                 let offered = self.inner.trigger().transfer_leader(target.0).await;
                 offered.map_err(ConsensusError::new)?;
             }
-            if let Ok(leader) = timeout(pause, self.another_leader()).await {
-                return Ok(leader);
+            let superseded = self.superseded(leadership, Duration::ZERO);
+            if timeout(self.round_timeout() / 4, superseded).await.is_ok()
+                && let Some(next) = self.leader()
+            {
+                return Ok(next.leader);
             }
         }
     }
 
-    async fn another_leader(&self) -> MemberId {
-        let mut changes = self.leadership_changes();
-        loop {
-            match self.leader() {
-                Some(now) if now.leader != self.own_id() => return now.leader,
-                // A new leader is noted before the change is announced, so the wait below cannot miss it.
-                _ => drop(timeout(LOOK, changes.changed()).await),
+    /// Waits until a member has synced the log up to `wanted`, or until this leadership is over.
+    async fn until_acknowledged(
+        &self,
+        leadership: Leadership,
+        member: MemberId,
+        wanted: impl Fn() -> Index,
+    ) {
+        let mut metrics = self.inner.metrics();
+        while self.own_leadership() == Some(leadership)
+            && self.acknowledged_by(member).is_none_or(|at| at.index < wanted())
+        {
+            if let Ok(Err(_consensus_ended)) = timeout(LOOK, metrics.changed()).await {
+                return;
             }
         }
     }

@@ -19,7 +19,9 @@ use tokio::sync::oneshot;
 
 use super::order::Order;
 use super::payload;
+use super::tickets::Tickets;
 use super::types::{self, RaftEntry, RaftLogId, RaftVote, TypeConfig, log_id, raft_log_id};
+use crate::fatal::{FatalSignal, Restart};
 use crate::limits::APPEND_BYTES_MAX;
 use crate::threads::ReaderPool;
 
@@ -29,13 +31,21 @@ pub(crate) struct LogStore {
     log: RaftLog,
     readers: ReaderPool,
     traces: Traces,
+    tickets: Tickets,
     /// `None` in a handle that only reads, and in openraft's own suite, which purges and truncates at will.
     order: Option<Order>,
+    /// Told of a damaged entry; `None` if the member can go on without the entries that this handle reads.
+    fatal: Option<FatalSignal>,
 }
 
 impl LogStore {
     pub(crate) fn new(log: RaftLog, readers: ReaderPool, traces: Traces) -> Self {
-        Self { log, readers, traces, order: None }
+        Self { log, readers, traces, tickets: Tickets::default(), order: None, fatal: None }
+    }
+
+    /// A handle that restarts the member if it reads a damaged entry: the start checks the whole log, and repairs it.
+    pub(super) fn restarting(self, fatal: FatalSignal) -> Self {
+        Self { fatal: Some(fatal), ..self }
     }
 
     /// A handle that asserts this order before each change.
@@ -52,10 +62,17 @@ impl LogStore {
                 let log = self.log.clone();
                 let read = move || log.read(from, to, APPEND_BYTES_MAX);
                 let read = self.readers.run(read).await.ok_or_else(stopping)?;
+                if let (Err(error), Some(fatal)) = (&read, &self.fatal)
+                    && error.is_damage()
+                {
+                    fatal.raise(Restart(error.to_string()));
+                }
                 read.map_err(io::Error::other)?
             }
         };
-        entries.into_iter().map(raft_entry).collect()
+        let mut entries: Vec<_> = entries.into_iter().map(raft_entry).collect::<io::Result<_>>()?;
+        self.tickets.restore(&mut entries);
+        Ok(entries)
     }
 
     /// The same, but reads nothing if the first entry of the range does not exist: the others would come after a gap.
@@ -233,8 +250,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<_> = entries
-            .into_iter()
+        let entries: Vec<_> = self
+            .tickets
+            .remember(entries.into_iter())
             .map(|entry| LogEntry {
                 log_id: log_id(&entry.log_id),
                 payload: payload::encode(&entry.payload),

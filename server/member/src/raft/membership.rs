@@ -1,6 +1,6 @@
 //! Membership changes, and the leader's view of the members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvd_core::command::{Command, Membership, Proposal};
@@ -35,7 +35,7 @@ impl Raft {
             let Ok(membership) = types::raft_membership(&plan.membership) else {
                 return Err(WriteError::NotAppended);
             };
-            let payload = Payload { proposal: plan.command.map(encode), membership: None };
+            let payload = Payload { proposal: plan.command.map(encode), ..Payload::default() };
             self.inner.append_membership(membership, payload, [unchanged]).await
         } else {
             let nodes = ChangeMembers::SetNodes(moved);
@@ -81,6 +81,13 @@ impl Raft {
         let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
         nodes.map(|(id, node)| (MemberId(*id), node.peer_urls.clone())).collect()
+    }
+
+    /// The voters in that membership.
+    pub(crate) fn voters(&self) -> BTreeSet<MemberId> {
+        let metrics = self.inner.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().voter_ids().map(MemberId).collect()
     }
 
     /// The newest entry that a member acknowledged to this leader.

@@ -1,8 +1,4 @@
 //! Consensus in kvd's own types. Only this module names openraft.
-//!
-//! The outcome of a write is never guessed. After [`WriteError::NotAppended`] the caller may retry, because the log
-//! never saw the write. After [`WriteError::Unknown`] it must not: the write may still happen, and a retry would apply
-//! it twice.
 
 mod checkpoints;
 mod handover;
@@ -14,6 +10,7 @@ mod offline;
 mod order;
 mod payload;
 mod read_index;
+mod receipts;
 mod server;
 mod settings;
 mod snapshot;
@@ -21,29 +18,27 @@ mod state_machine;
 mod succession;
 #[cfg(test)]
 mod suite;
+mod tickets;
 mod types;
 mod wire;
+mod write;
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::StreamExt;
 use kvd_core::ids::{Index, LogId, MemberId, Term};
-use kvd_core::mutants::{Mutant, active};
-use kvd_core::outcome::Applied;
 use kvd_telemetry::metrics::LogMeters;
 use kvd_telemetry::traces::Traces;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal, RaftError};
-use openraft::impls::ProgressResponder;
-use openraft::impls::leader_id_adv::LeaderId;
+use openraft::errors::RaftError;
 use tokio::sync::watch;
 
 pub(crate) use self::checkpoints::Checkpoints;
+use self::handover::Admission;
+pub(crate) use self::handover::HandoverError;
 use self::last_leader::LastLeader;
 pub(crate) use self::last_leader::Leadership;
 pub(crate) use self::log_store::LogStore;
@@ -53,13 +48,18 @@ pub(crate) use self::offline::{
     alone, ballot, format, is_followed, missed_vote, newest_format, newest_membership, took_part,
 };
 use self::order::Order;
+pub(crate) use self::receipts::{Receipt, Receipts};
 pub(crate) use self::server::Incoming;
 pub(crate) use self::settings::RaftConfig;
 use self::settings::openraft_config;
 pub(crate) use self::snapshot::{Installer, Sender as SnapshotSender, SnapshotError};
 use self::state_machine::StateMachine;
-use self::types::{PeerNode, Proposed, TypeConfig};
+pub(crate) use self::tickets::Arrivals;
+pub(crate) use self::types::Proposed;
+use self::types::{PeerNode, TypeConfig};
+pub(crate) use self::write::WriteError;
 use crate::apply::Applier;
+use crate::fatal::FatalSignal;
 use crate::peer::pool::Peers;
 use crate::threads::ReaderPool;
 use kvd_net::shutdown::Shutdown;
@@ -69,17 +69,6 @@ type Openraft = openraft::Raft<TypeConfig, StateMachine>;
 /// How often a task that waits for another leadership checks for it, besides being notified: a member that leads can
 /// confirm that only some time after the change.
 const LOOK: Duration = Duration::from_millis(50);
-
-/// Why a write has no answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteError {
-    /// The log never saw the write: this member does not lead.
-    NotAppended,
-    /// The write may have happened, or may still happen.
-    Unknown,
-    /// This member is stopping. The write may have happened: openraft also reports this for appended entries.
-    Stopped,
-}
 
 /// Why consensus does not start, or has stopped. It hides openraft's error, whose kinds make no difference to callers.
 #[derive(Debug, thiserror::Error)]
@@ -96,6 +85,7 @@ impl ConsensusError {
 pub(crate) struct Parts {
     pub(crate) config: RaftConfig,
     pub(crate) log: kvd_storage::log::RaftLog,
+    pub(crate) free_bytes: crate::config::FreeBytes,
     pub(crate) applier: Applier,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) installer: Installer,
@@ -105,8 +95,11 @@ pub(crate) struct Parts {
     /// As a voter, this member refuses candidates that lack this entry; as a candidate, it asks for no votes while it
     /// lacks the entry itself. Its log may lack entries that it acknowledged, if its disk was set back.
     pub(crate) electable_from: LogId,
+    /// A random number of this process.
+    pub(crate) process: u64,
     pub(crate) log_meters: LogMeters,
     pub(crate) traces: Traces,
+    pub(crate) fatal: FatalSignal,
 }
 
 /// A handle to consensus; clones share it.
@@ -114,6 +107,9 @@ pub(crate) struct Parts {
 pub(crate) struct Raft {
     inner: Openraft,
     heard: LastLeader,
+    admission: Admission,
+    receipts: Receipts,
+    arrivals: Arrivals,
     installer: Installer,
     applier: Applier,
     purging: Purging,
@@ -130,7 +126,7 @@ impl Raft {
     /// Recovers from log and checkpoint. Nothing runs before [`Raft::run`].
     pub(crate) async fn build(parts: Parts) -> Result<Self, ConsensusError> {
         let config = openraft_config(&parts.config).map_err(ConsensusError::new)?;
-        let purging = Purging::new(parts.log.clone());
+        let purging = Purging::new(parts.log.clone(), parts.free_bytes);
         let network = NetworkFactory {
             peers: parts.peers,
             append_timeout: Duration::from_millis(parts.config.election_ms / 2),
@@ -140,13 +136,17 @@ impl Raft {
         };
         let published = parts.applier.published().clone();
         let order = Order::new(parts.log.clone(), parts.checkpoints.clone(), published);
-        let log_store = LogStore::new(parts.log, parts.readers, parts.traces).in_order(order);
+        let log_store = LogStore::new(parts.log, parts.readers, parts.traces)
+            .in_order(order)
+            .restarting(parts.fatal);
         let installer = parts.installer.clone();
+        let receipts = Receipts::new(parts.process ^ parts.config.member_id.0);
         let state_machine = StateMachine::new(
             parts.applier.clone(),
             parts.checkpoints,
             parts.installer,
             parts.log_meters,
+            receipts.clone(),
         );
         let id = parts.config.member_id.0;
         let inner = Openraft::build(id, Arc::new(config), network, log_store, state_machine)
@@ -155,6 +155,9 @@ impl Raft {
         Ok(Self {
             inner,
             heard: LastLeader::new(),
+            admission: Admission::default(),
+            receipts,
+            arrivals: Arrivals::default(),
             installer,
             applier: parts.applier,
             purging,
@@ -194,48 +197,14 @@ impl Raft {
         }
     }
 
-    /// Proposes on this member, which must lead. Returns the answers in the order of the proposals, after the entries
-    /// were applied here.
-    pub(crate) async fn write(&self, proposals: Vec<Bytes>) -> Vec<Result<Applied, WriteError>> {
-        let count = proposals.len();
-        let mut answers =
-            match self.inner.client_write_many(proposals.into_iter().map(Proposed)).await {
-                Ok(answers) => answers,
-                Err(fatal) => return (0..count).map(|_| Err(ended(&fatal))).collect(),
-            };
-        let mut written = Vec::with_capacity(count);
-        while let Some(answer) = answers.next().await {
-            written.push(match answer {
-                Ok(Ok(response)) => Ok(response.response),
-                Ok(Err(error)) => Err(refused(&error)),
-                Err(fatal) => Err(ended(&fatal)),
-            });
-        }
-        // If consensus ended, answers are missing at the end; the outcome of those writes is unknown.
-        written.resize_with(count, || Err(WriteError::Unknown));
-        written
+    /// Issues tickets for the proposals that this member forwards.
+    pub(crate) fn receipts(&self) -> &Receipts {
+        &self.receipts
     }
 
-    /// Like [`Raft::write`], but only while this leadership lasts: a decision made as the leader of one term must not
-    /// be written in a later term.
-    pub(crate) async fn write_as(
-        &self,
-        leadership: Leadership,
-        proposal: Bytes,
-    ) -> Result<Applied, WriteError> {
-        let (responder, answer) = ProgressResponder::complete_only();
-        let expected = LeaderId { term: leadership.term.0, node_id: leadership.leader.0 };
-        let request = self.inner.write(Proposed(proposal)).with_leader(expected);
-        match request.responder(responder).await {
-            Ok(()) => {}
-            Err(fatal) => return Err(ended(&fatal)),
-        }
-        match answer.await {
-            Ok(Ok(response)) => Ok(response.data),
-            Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(WriteError::NotAppended),
-            // Without an answer consensus has ended, and the write may or may not be in the log.
-            Ok(Err(_)) | Err(_) => Err(WriteError::Unknown),
-        }
+    /// The calls with proposals that have arrived from other members.
+    pub(crate) fn arrivals(&self) -> &Arrivals {
+        &self.arrivals
     }
 
     /// This member's own leadership, if it leads.
@@ -246,20 +215,20 @@ impl Raft {
     /// The leader, as far as this member can confirm it: itself while a majority answered within the lease, else the
     /// leader heard within an election timeout. openraft alone would also name a leader that died or lost its majority.
     pub(crate) fn leader(&self) -> Option<Leadership> {
+        let own = self.config.member_id;
+        let lease = Duration::from_millis(self.config.election_ms);
+        let heard = self.heard.within(lease).filter(|heard| heard.leader != own);
         let metrics = self.inner.metrics();
         let metrics = metrics.borrow_watched();
-        let own = self.config.member_id;
-        if metrics.state.is_leader() && metrics.vote.committed {
-            let lease = Duration::from_millis(self.config.election_ms);
+        let led = Leadership { term: Term(metrics.current_term), leader: own };
+        // The metrics stand still while a former leader waits for its disk.
+        if metrics.state.is_leader() && metrics.vote.committed && heard < Some(led) {
             let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
             let acknowledged =
                 metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() <= lease);
-            let term = Term(metrics.current_term);
-            return (acknowledged || is_alone()).then_some(Leadership { term, leader: own });
+            return (acknowledged || is_alone()).then_some(led);
         }
-        drop(metrics);
-        let age_max = Duration::from_millis(self.config.election_ms);
-        self.heard.within(age_max).filter(|heard| heard.leader != own)
+        heard
     }
 
     /// This member.
@@ -311,9 +280,9 @@ impl Raft {
         purged.map_or(Index(0), |id| types::log_id(&id).index)
     }
 
-    /// From now on this member does not stand for election. It still votes and accepts entries.
-    pub(crate) fn stand_down(&self) {
-        self.inner.runtime_config().elect(false);
+    /// Whether this member stands for election when it misses a leader. It votes and accepts entries either way.
+    pub(crate) fn allow_standing(&self, allowed: bool) {
+        self.inner.runtime_config().elect(allowed);
     }
 
     /// Tells openraft about the durable checkpoint, so that the log below it may be purged.
@@ -337,24 +306,6 @@ impl Raft {
         while roles.changed().await.is_ok() {}
         let state = self.inner.metrics().borrow_watched().running_state.clone();
         state.err().map_or_else(|| ConsensusError::new("consensus ended"), ConsensusError::new)
-    }
-}
-
-/// Whether a write that consensus refused may still have reached the log.
-fn refused(error: &ClientWriteError<TypeConfig>) -> WriteError {
-    match error {
-        // Only this variant promises that nothing was appended; `LogEntryDiscarded` looks alike, but does not.
-        ClientWriteError::ForwardToLeader(_) => WriteError::NotAppended,
-        _ if active(Mutant::DiscardedRetried) => WriteError::NotAppended,
-        _ => WriteError::Unknown,
-    }
-}
-
-/// Whether a write may have reached the log if consensus ended before the answer.
-fn ended(fatal: &Fatal<TypeConfig>) -> WriteError {
-    match fatal {
-        Fatal::Stopped => WriteError::Stopped,
-        _ => WriteError::Unknown,
     }
 }
 

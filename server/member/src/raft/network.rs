@@ -13,7 +13,7 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use kvd_core::ids::{LogId, MemberId};
 use kvd_proto::peer::AppendRequest;
 use kvd_storage::log::RaftLog;
-use kvd_telemetry::metrics::SentMeters;
+use kvd_telemetry::metrics::Traffic;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -27,7 +27,8 @@ use super::server::may_be_elected;
 use super::snapshot::{self, SnapshotData};
 use super::types::{PeerNode, RaftVote, TypeConfig};
 use super::{SnapshotError, wire};
-use crate::limits::LOG_BYTES_MAX;
+use crate::config::FreeBytes;
+use crate::limits::{LOG_SLACK_BYTES, log_bytes_max};
 use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane, Peers, within};
 
@@ -47,13 +48,14 @@ pub(crate) struct NetworkFactory {
 #[derive(Clone)]
 pub(crate) struct Purging {
     log: RaftLog,
+    free_bytes: FreeBytes,
     /// The end of the part to purge, in openraft's indexes, exclusive.
     upto: Arc<AtomicU64>,
 }
 
 impl Purging {
-    pub(crate) fn new(log: RaftLog) -> Self {
-        Self { log, upto: Arc::default() }
+    pub(crate) fn new(log: RaftLog, free_bytes: FreeBytes) -> Self {
+        Self { log, free_bytes, upto: Arc::default() }
     }
 
     /// The log.
@@ -69,7 +71,9 @@ impl Purging {
     /// Whether a follower that has this many entries keeps the log from being purged although it exceeds its size
     /// limit.
     fn is_held_up(&self, entries: u64) -> bool {
-        entries < self.upto.load(Ordering::Relaxed) && self.log.bytes() > LOG_BYTES_MAX
+        let is_too_large =
+            |bytes| bytes > log_bytes_max(bytes, (self.free_bytes)()) + LOG_SLACK_BYTES;
+        entries < self.upto.load(Ordering::Relaxed) && is_too_large(self.log.bytes())
     }
 }
 
@@ -100,7 +104,7 @@ impl NetworkFactory {
             snapshot_sender: self.snapshot_sender.clone(),
             purging: self.purging.clone(),
             electable_from: self.electable_from,
-            meters: self.peers.meters().to(MemberId(target)),
+            meters: self.peers.meters().with(MemberId(target)),
             link: None,
         }
     }
@@ -116,7 +120,7 @@ pub(crate) struct Network {
     snapshot_sender: snapshot::Sender,
     purging: Purging,
     electable_from: LogId,
-    meters: SentMeters,
+    meters: Traffic,
     /// The open link, while no request on it waits for an answer.
     link: Option<Link<AppendRequest>>,
 }

@@ -122,7 +122,7 @@ pub(crate) fn alone(
     let term = voted.max(last.term.0) + 1;
     let membership = Membership { voters: vec![[own].into()], nodes: [(own, peer_urls)].into() };
     let membership = types::raft_membership(&membership)?;
-    let payload = payload::encode(&Payload { proposal: None, membership: Some(membership) });
+    let payload = payload::encode(&Payload { membership: Some(membership), ..Payload::default() });
     let log_id = LogId { term: Term(term), node: own, index: last.index.next() };
     Ok((vote(term, own), LogEntry { log_id, payload }))
 }

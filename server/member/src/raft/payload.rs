@@ -48,7 +48,10 @@ pub(crate) fn encode(payload: &Payload) -> Bytes {
 /// Decodes a payload.
 pub(crate) fn decode(mut bytes: Bytes) -> Result<Payload, Malformed> {
     if bytes.first() != Some(&MEMBERSHIP) {
-        return Ok(Payload { proposal: Some(bytes).filter(|b| !b.is_empty()), membership: None });
+        return Ok(Payload {
+            proposal: Some(bytes).filter(|b| !b.is_empty()),
+            ..Payload::default()
+        });
     }
     let len: [u8; 4] =
         bytes.get(1..5).and_then(|len| len.try_into().ok()).ok_or(Malformed::Short)?;
@@ -63,6 +66,7 @@ pub(crate) fn decode(mut bytes: Bytes) -> Result<Payload, Malformed> {
     Ok(Payload {
         proposal: Some(proposal).filter(|b| !b.is_empty()),
         membership: Some(types::raft_membership(&membership)?),
+        ..Payload::default()
     })
 }
 
@@ -82,6 +86,7 @@ mod tests {
                 )
                 .unwrap(),
             ),
+            ..Payload::default()
         }
     }
 

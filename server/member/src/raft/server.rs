@@ -10,6 +10,7 @@ use kvd_core::snapshot::{Decoder, Piece};
 use kvd_proto::peer as wire_peer;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::Snapshot;
+use prometheus_client::metrics::counter::Counter;
 use tonic::{Status, Streaming};
 
 use super::snapshot::SnapshotData;
@@ -119,9 +120,13 @@ impl Raft {
     pub(crate) async fn serve_snapshot(
         &self,
         incoming: Incoming,
+        received_bytes: Counter,
     ) -> Result<wire_peer::InstallSnapshotReply, Status> {
         let Incoming { vote, first, rest, .. } = incoming;
         let chunks = stream::iter([Ok(first)]).chain(rest.map_ok(|chunk| chunk.data));
+        let chunks = chunks.inspect_ok(move |data| {
+            received_bytes.inc_by(data.len() as u64);
+        });
         let own = self.applier.published().view();
         let received = self.installer.receive(Box::pin(chunks), Some(own)).await.map_err(lost)?;
         let snapshot = Snapshot {
@@ -142,11 +147,9 @@ impl Raft {
     }
 
     /// Notes that this member heard from a leader.
-    pub(super) fn note_leader(&self, vote: &RaftVote) {
-        self.heard.note(Leadership {
-            term: Term(vote.leader_id.term),
-            leader: MemberId(vote.leader_id.node_id),
-        });
+    fn note_leader(&self, vote: &RaftVote) {
+        let (term, leader) = (Term(vote.leader_id.term), MemberId(vote.leader_id.node_id));
+        self.heard.note(Leadership { term, leader });
     }
 }
 

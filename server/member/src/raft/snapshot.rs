@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use kvd_core::checkpoint::{Meta, StoreError};
+use kvd_core::checkpoint::{Meta, StoreError, Table};
 use kvd_core::codec::DecodeError;
+use kvd_core::compression::Dictionaries;
 use kvd_core::ids::{LogId, Revision};
 use kvd_core::outcome::Fatal;
-use kvd_core::snapshot::{Capture, Decoder, Piece};
+use kvd_core::snapshot::{Blocks, Capture, Decoder, Piece};
 use kvd_core::state::{Options, State};
 use kvd_core::view::{Access, ReadError, View};
 use kvd_storage::log::RaftLog;
@@ -234,6 +235,10 @@ struct Building {
     offer: Offer,
     /// This member's history, extended by the increment.
     history: Option<OwnHistory>,
+    /// This member's state and the base of the increment, until its blocks are copied.
+    uncopied: Option<(View, Revision)>,
+    /// The dictionaries among the rows so far.
+    dictionaries: Arc<Dictionaries>,
     meta: Option<Meta>,
     blocks: u64,
     rows: u64,
@@ -255,6 +260,8 @@ impl Building {
             own,
             offer,
             history: None,
+            uncopied: None,
+            dictionaries: Arc::default(),
             meta: None,
             blocks: 0,
             rows: 0,
@@ -272,6 +279,10 @@ impl Building {
     }
 
     fn put(&mut self, piece: Piece) -> Result<(), SnapshotError> {
+        // The rows come first, and say which of this member's compressed blocks the new state can read.
+        if !matches!(piece, Piece::Row { .. }) {
+            self.copy_own_blocks()?;
+        }
         match piece {
             Piece::Header { meta, base } => {
                 if self.meta.replace(*meta).is_some() {
@@ -280,21 +291,35 @@ impl Building {
                 if let Some(base) = base {
                     let own = self.own.take().ok_or(SnapshotError::NoBase)?;
                     self.history = Some(self.offer.history_upto(base)?);
-                    self.blocks += copy_blocks(&own, base, &mut *self.new)?;
+                    self.uncopied = Some((own, base));
                 }
             }
             Piece::Row { table, id, row } => {
                 self.rows += 1;
+                if table == Table::Dictionary {
+                    Arc::make_mut(&mut self.dictionaries).recover(&id, &row)?;
+                }
                 self.new.put_row(table, id, row)?;
             }
             Piece::Block { id, block } => {
                 self.blocks += 1;
                 if let Some(history) = &mut self.history {
-                    history.add(&block)?;
+                    history.add(&block, &self.dictionaries)?;
                 }
                 self.new.put_block(id, block)?;
             }
             Piece::End => self.ended = true,
+        }
+        Ok(())
+    }
+
+    /// Copies this member's own blocks up to the base, once: the part of the state that an increment leaves out.
+    fn copy_own_blocks(&mut self) -> Result<(), SnapshotError> {
+        let Some((own, base)) = self.uncopied.take() else { return Ok(()) };
+        let mut blocks = Blocks::upto(&own, base, Arc::clone(&self.dictionaries));
+        while let Some((id, block)) = blocks.next_block(Access::Disk)? {
+            self.new.put_block(id, block)?;
+            self.blocks += 1;
         }
         Ok(())
     }
@@ -314,17 +339,6 @@ impl Building {
         assert_eq!(state.applied(), meta.applied, "the new store holds the received state");
         Ok(Received { state, meta, store, _alone: self.alone })
     }
-}
-
-/// Copies this member's own blocks up to a revision: the part of the state that an increment leaves out.
-fn copy_blocks(own: &View, base: Revision, new: &mut dyn NewStore) -> Result<u64, SnapshotError> {
-    let mut count = 0;
-    let mut blocks = Capture::blocks_upto(own, base);
-    while let Some((id, block)) = blocks.next_block(Access::Disk)? {
-        new.put_block(id, block)?;
-        count += 1;
-    }
-    Ok(count)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::io;
 
 use futures_util::{Stream, StreamExt};
 use kvd_core::checkpoint::Meta;
+use kvd_core::command::Entry;
 use kvd_core::ids::{Index, LogId};
 use kvd_telemetry::metrics::LogMeters;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -15,6 +16,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
 use super::checkpoints::Checkpoints;
+use super::receipts::Receipts;
 use super::snapshot::{Installer, SnapshotData};
 use super::types::{
     self, RaftLogId, RaftStoredMembership, TypeConfig, raft_log_id, stored_membership,
@@ -30,6 +32,7 @@ pub(crate) struct StateMachine {
     checkpoints: Checkpoints,
     installer: Installer,
     log_meters: LogMeters,
+    receipts: Receipts,
     /// The entry after the last applied one; `None` if the order is not checked.
     next: Option<Index>,
 }
@@ -41,9 +44,10 @@ impl StateMachine {
         checkpoints: Checkpoints,
         installer: Installer,
         log_meters: LogMeters,
+        receipts: Receipts,
     ) -> Self {
         let next = Some(applier.published().applied().next());
-        Self { applier, checkpoints, installer, log_meters, next }
+        Self { applier, checkpoints, installer, log_meters, receipts, next }
     }
 
     /// A state machine for openraft's own suite, which applies entries with gaps.
@@ -54,12 +58,37 @@ impl StateMachine {
         installer: Installer,
     ) -> Self {
         let log_meters = kvd_telemetry::metrics::Meters::default().log;
-        Self { applier, checkpoints, installer, log_meters, next: None }
+        Self { applier, checkpoints, installer, log_meters, receipts: Receipts::new(1), next: None }
+    }
+
+    /// Pairs each committed entry with the reply that waits for its answer.
+    fn prepare(
+        &mut self,
+        batch: Vec<io::Result<EntryResponder<TypeConfig>>>,
+    ) -> io::Result<Vec<(Entry, Option<Reply>)>> {
+        let mut work = Vec::with_capacity(batch.len());
+        let mut proposed_here = None;
+        let mut receipts = self.receipts.reader();
+        for item in batch {
+            let (entry, responder) = item?;
+            Self::check_order(&mut self.next, types::log_id(&entry.log_id))?;
+            if responder.is_some() {
+                proposed_here = Some(Index(entry.log_id.index));
+            }
+            let spare = receipts.read(&entry);
+            let reply = responder
+                .map(|responder| Reply::Proposer(Box::new(move |applied| responder.send(applied))));
+            work.push((types::entry(entry), reply.or(spare)));
+        }
+        if let Some(index) = proposed_here {
+            self.log_meters.committed(index);
+        }
+        Ok(work)
     }
 
     /// openraft promises contiguous entries. A gap would make this member diverge, so the order is checked.
-    fn check_order(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        match &mut self.next {
+    fn check_order(next: &mut Option<Index>, log_id: LogId) -> Result<(), io::Error> {
+        match next {
             Some(next) if *next != log_id.index => Err(io::Error::other(format!(
                 "entry {} was to be applied where {next} comes next",
                 log_id.index
@@ -91,21 +120,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut ready = entries.by_ref().ready_chunks(BATCH);
         while let Some(batch) = ready.next().await {
-            let mut work = Vec::with_capacity(batch.len());
-            let mut proposed_here = None;
-            for item in batch {
-                let (entry, responder) = item?;
-                self.check_order(types::log_id(&entry.log_id))?;
-                if responder.is_some() {
-                    proposed_here = Some(Index(entry.log_id.index));
-                }
-                let reply = responder
-                    .map(|responder| -> Reply { Box::new(move |applied| responder.send(applied)) });
-                work.push((types::entry(entry), reply));
-            }
-            if let Some(index) = proposed_here {
-                self.log_meters.committed(index);
-            }
+            let work = self.prepare(batch)?;
             self.applier.apply(work).await.map_err(io::Error::other)?;
         }
         Ok(())
@@ -124,6 +139,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
+        self.receipts.skip_entries();
         let installed = self.installer.install(&self.applier, &self.checkpoints, snapshot).await?;
         if raft_log_id(installed) != meta.last_log_id {
             return Err(io::Error::other(format!("a snapshot at {installed} came as {meta:?}")));

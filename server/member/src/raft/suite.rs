@@ -37,7 +37,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         // The suite applies entries that it never appended.
         let everything = LogId { term: Term(u64::MAX), index: Index(u64::MAX), ..LogId::default() };
         let durable_log = Arc::new(move || Some(everything));
-        let lane = CheckpointLane::new(Threads::Os, durable_log, room, durable, fatal);
+        let delay = Arc::new(std::time::Duration::default);
+        let lane = CheckpointLane::new(Threads::Os, delay, durable_log, room, durable, fatal);
         lane.replace(stores.live()).unwrap();
         let send = lane.clone();
         let send = Box::new(move |generation, checkpoint| send.send(generation, checkpoint));

@@ -14,6 +14,7 @@ use kvd_storage::log::{StoredVote, StoredVoteError, Vote};
 use openraft::impls::TokioRuntime;
 use openraft::impls::leader_id_adv::LeaderId;
 
+use super::Leadership;
 use super::payload::Malformed;
 
 openraft::declare_raft_types!(
@@ -49,11 +50,44 @@ pub(crate) fn from_stored(vote: &Vote) -> Result<RaftVote, StoredVoteError> {
 
 /// An encoded proposal of the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Proposed(pub(crate) Bytes);
+pub(crate) struct Proposed {
+    pub(crate) bytes: Bytes,
+    /// Set if another member forwarded the proposal, and follows it in its own log.
+    pub(crate) claim: Option<Claim>,
+}
+
+impl From<Bytes> for Proposed {
+    fn from(bytes: Bytes) -> Self {
+        Self { bytes, claim: None }
+    }
+}
+
+/// The conditions under which a member forwards a proposal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    /// No other leadership may append the proposal.
+    pub(super) leadership: Leadership,
+    pub(super) ticket: Ticket,
+}
+
+/// Identifies a forwarded proposal; see [`super::tickets`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ticket {
+    /// A random number of the forwarding process; never zero.
+    pub(super) sender: u64,
+    pub(super) number: u64,
+}
+
+impl Ticket {
+    /// The entry may have had any ticket. This is the default.
+    pub(super) const UNKNOWN: Self = Self { sender: 0, number: 0 };
+    /// The proposal came without a claim.
+    pub(super) const LOCAL: Self = Self { sender: 0, number: 1 };
+}
 
 impl fmt::Display for Proposed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        write!(f, "{} bytes", self.bytes.len())
     }
 }
 
@@ -71,6 +105,8 @@ pub(crate) struct Payload {
     pub(crate) proposal: Option<Bytes>,
     /// The membership that the entry puts into force.
     pub(crate) membership: Option<RaftMembership>,
+    /// The proposal's ticket. It is no part of the encoded payload.
+    pub(crate) ticket: Ticket,
 }
 
 impl fmt::Display for Payload {
@@ -96,7 +132,8 @@ impl openraft::entry::RaftPayload for Payload {
     }
 
     fn with_normal(self, data: Proposed) -> Self {
-        Self { proposal: Some(data.0), ..self }
+        let ticket = data.claim.map_or(Ticket::LOCAL, |claim| claim.ticket);
+        Self { proposal: Some(data.bytes), ticket, ..self }
     }
 
     fn with_membership(self, membership: RaftMembership) -> Self {

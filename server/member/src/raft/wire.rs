@@ -7,7 +7,9 @@ use openraft::raft::{
 };
 
 use super::payload::{self, Malformed};
-use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig, log_id, raft_log_id};
+use super::types::{
+    Payload, RaftEntry, RaftLogId, RaftVote, Ticket, TypeConfig, log_id, raft_log_id,
+};
 use crate::peer::wire::{from_log_id, to_log_id};
 
 pub(crate) fn to_ballot(vote: &RaftVote) -> peer::Ballot {
@@ -44,6 +46,8 @@ pub(crate) fn to_append(request: AppendEntriesRequest<TypeConfig>) -> peer::Appe
             .map(|entry| peer::LogEntry {
                 log_id: Some(to_id(&entry.log_id)),
                 payload: payload::encode(&entry.payload),
+                ticket_sender: entry.payload.ticket.sender,
+                ticket_number: entry.payload.ticket.number,
             })
             .collect(),
         committed: request.leader_commit.as_ref().map(to_id),
@@ -55,7 +59,8 @@ pub(crate) fn from_append(
 ) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
     let entries = request.entries.into_iter().map(|entry| {
         let log_id = from_id(entry.log_id).ok_or(Malformed::Missing("log id"))?;
-        Ok(RaftEntry { log_id, payload: payload::decode(entry.payload)? })
+        let ticket = Ticket { sender: entry.ticket_sender, number: entry.ticket_number };
+        Ok(RaftEntry { log_id, payload: Payload { ticket, ..payload::decode(entry.payload)? } })
     });
     Ok(AppendEntriesRequest {
         vote: from_ballot(request.vote)?,

@@ -3,43 +3,29 @@
 //! Each snapshot is read twice, because its size must be known first. Each step is short, so other readers of the same
 //! threads wait for milliseconds only.
 //!
-//! Each snapshot pins a View, and meanwhile compaction frees nothing. So at most two are taken at a time, and a client
-//! that takes one too slowly is cut off. If the state turns out to be wrong while a snapshot is sent, the stream ends
-//! with an error: without its last 32 bytes, the file cannot be used as a backup.
+//! If the transfer is [aborted](super::backup_queue), or the state turns out to be wrong meanwhile, the stream ends with
+//! an error: without its last 32 bytes, the file cannot be used as a backup.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_core::checkpoint::Meta;
 use kvd_core::ids::{LogId, Revision};
-use kvd_core::snapshot::Capture;
 use kvd_core::view::{Access, ReadError};
 use kvd_etcd_files::{FileStream, Plan, names_left_out};
 use ring::digest;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 
+use super::backup_queue::{Harm, Turn};
 use super::state_reader::StateReader;
 use crate::error::{RequestError, Unavailable};
-use crate::limits::{BACKUPS_MAX, SNAPSHOT_PIECE_BYTES};
+use crate::limits::SNAPSHOT_PIECE_BYTES;
 
 /// Parts that wait for the client: one, while the next one is read.
 const PARTS_QUEUED: usize = 1;
 
-/// Limits how many snapshots are taken at a time.
-pub(super) struct Backups(Arc<Semaphore>);
-
-impl Default for Backups {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BACKUPS_MAX)))
-    }
-}
-
-impl Backups {
-    pub(super) fn turn(&self) -> Result<OwnedSemaphorePermit, Unavailable> {
-        Arc::clone(&self.0).try_acquire_owned().map_err(|_all_taken| Unavailable::TooManyBackups)
-    }
-}
+/// How often a transfer that waits for its client checks whether it must end.
+const HARM_POLL: Duration = Duration::from_secs(1);
 
 /// A part of the file, or the hash at its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +36,7 @@ pub struct BackupPart {
     pub left_bytes: u64,
 }
 
-type Part = Result<BackupPart, RequestError>;
+pub(super) type Part = Result<BackupPart, RequestError>;
 
 /// A snapshot that is being sent.
 #[derive(Debug)]
@@ -65,45 +51,46 @@ pub struct Backup {
     pub parts: mpsc::Receiver<Part>,
 }
 
-impl Backup {
-    /// Begins to send a state, which must be taken within the time that `limit` allows for its size.
-    pub(super) fn begin(
-        capture: Capture,
-        reader: StateReader,
-        turn: OwnedSemaphorePermit,
-        limit: fn(u64) -> Duration,
-    ) -> Self {
-        let Meta { applied: at, revision, .. } = *capture.meta();
-        let hash = capture.view().file_hash();
-        let (sending, parts) = Sending::new(reader);
-        tokio::spawn(sending.run(Plan::new(capture), turn, limit));
-        Self { at, revision, hash, parts }
-    }
-}
-
 /// Sends one snapshot to a client.
-struct Sending {
+pub(super) struct Sending {
     reader: StateReader,
     parts: mpsc::Sender<Part>,
+    /// The time after which a transfer of so many bytes is overdue.
+    limit: fn(u64) -> Duration,
+    harm: Box<dyn Fn() -> Harm + Send + Sync>,
 }
 
 impl Sending {
-    fn new(reader: StateReader) -> (Self, mpsc::Receiver<Part>) {
+    pub(super) fn new(
+        reader: StateReader,
+        limit: fn(u64) -> Duration,
+        harm: impl Fn() -> Harm + Send + Sync + 'static,
+    ) -> (Self, mpsc::Receiver<Part>) {
         let (parts, receiver) = mpsc::channel(PARTS_QUEUED);
-        (Self { reader, parts }, receiver)
+        (Self { reader, parts, limit, harm: Box::new(harm) }, receiver)
     }
 
-    /// Sends the file, or an error if the client takes longer than `limit` allows for the file's size.
-    async fn run(self, plan: Plan, turn: OwnedSemaphorePermit, limit: fn(u64) -> Duration) {
-        let sent = self.all(plan, limit).await;
+    /// Returns once the client has left.
+    pub(super) async fn abandoned(&self) {
+        self.parts.closed().await;
+    }
+
+    /// Sends the file, or an error.
+    pub(super) async fn run(self, plan: Plan, turn: Option<Turn>) {
+        let sent = self.all(plan).await;
         // The View is no longer pinned, even if the client is slow to receive the error.
         drop(turn);
-        if let Err(failed) = sent {
-            let _client_gone = self.parts.send(Err(failed.into())).await;
+        if let Err(reason) = sent {
+            self.fail(reason).await;
         }
     }
 
-    async fn all(&self, plan: Plan, limit: fn(u64) -> Duration) -> Result<(), Unavailable> {
+    /// Ends the stream with an error.
+    pub(super) async fn fail(self, reason: Unavailable) {
+        let _client_gone = self.parts.send(Err(reason.into())).await;
+    }
+
+    async fn all(&self, plan: Plan) -> Result<(), Unavailable> {
         let file = self.planned(plan).await?;
         let (left_bytes, revision) = (file.size_bytes(), file.view().revision());
         tracing::info!(bytes = left_bytes, %revision, "sending a snapshot to a client");
@@ -115,15 +102,7 @@ impl Sending {
             );
         }
         let reading = Reading { file, hash: digest::Context::new(&digest::SHA256), left_bytes };
-        let limit = limit(left_bytes);
-        tokio::time::timeout(limit, self.parts(reading)).await.unwrap_or_else(|_elapsed| {
-            let seconds = limit.as_secs();
-            tracing::warn!(
-                seconds,
-                "a client read its snapshot too slowly; the transfer is aborted"
-            );
-            Err(Unavailable::BackupTooSlow)
-        })
+        self.parts(reading, Instant::now() + (self.limit)(left_bytes)).await
     }
 
     /// Determines the size of the file, unless the client leaves meanwhile.
@@ -141,7 +120,7 @@ impl Sending {
         }
     }
 
-    async fn parts(&self, mut reading: Reading) -> Result<(), Unavailable> {
+    async fn parts(&self, mut reading: Reading, due: Instant) -> Result<(), Unavailable> {
         loop {
             let next = move || reading.next().map(|part| (reading, part));
             let (back, part) = self.reader.read(next).await?;
@@ -149,9 +128,23 @@ impl Sending {
             let is_last = part.is_none();
             let hash = || Bytes::copy_from_slice(reading.hash.clone().finish().as_ref());
             let part = part.unwrap_or_else(|| BackupPart { bytes: hash(), left_bytes: 0 });
-            let client_gone = self.parts.send(Ok(part)).await.is_err();
-            if is_last || client_gone {
+            self.room(due).await?.send(Ok(part));
+            if is_last {
                 return Ok(());
+            }
+        }
+    }
+
+    /// Waits until the client takes another part, unless it leaves or the transfer must end.
+    async fn room(&self, due: Instant) -> Result<mpsc::Permit<'_, Part>, Unavailable> {
+        let begun = Instant::now();
+        loop {
+            if let Some(reason) = (self.harm)().verdict(Instant::now() >= due, begun.elapsed()) {
+                tracing::warn!(%reason, "the transfer of a snapshot is aborted");
+                return Err(reason);
+            }
+            if let Ok(room) = timeout(HARM_POLL, self.parts.reserve()).await {
+                return room.map_err(|_client_gone| Unavailable::Stopped);
             }
         }
     }
@@ -177,6 +170,9 @@ impl Reading {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use kvd_core::command::Entry;
     use kvd_core::ids::Index;
     use kvd_core::state::{Options, State};
@@ -189,14 +185,19 @@ mod tests {
     use crate::stores::mem::MemStores;
     use crate::threads::{ReaderPool, Threads};
 
-    fn begun(fence: &Fence) -> (Sending, mpsc::Receiver<Part>, Plan) {
+    const HARMLESS: Harm = Harm { has_waiters: false, lacks_space: false };
+
+    fn begun(
+        fence: &Fence,
+        harm: impl Fn() -> Harm + Send + Sync + 'static,
+    ) -> (Sending, mpsc::Receiver<Part>, Plan) {
         let mut state = State::open(MemStores::new().live(), Options::DEFAULT).unwrap();
         let log_id = LogId { index: Index(1), ..LogId::default() };
         state.apply(&Entry { log_id, proposal: None, membership: None }, false).unwrap();
         state.publish();
         let readers = ReaderPool::start(Threads::Simulated).unwrap();
         let reader = StateReader::new(readers, fence.clone(), FatalSignal::new());
-        let (sending, parts) = Sending::new(reader);
+        let (sending, parts) = Sending::new(reader, taking_time, harm);
         (sending, parts, Plan::new(state.capture()))
     }
 
@@ -204,9 +205,8 @@ mod tests {
     #[tokio::test]
     async fn a_wrong_state_is_not_sent_to_its_end() {
         let fence = Fence::new();
-        let (sending, mut parts, plan) = begun(&fence);
-        let sending =
-            tokio::spawn(sending.run(plan, Backups::default().turn().unwrap(), taking_time));
+        let (sending, mut parts, plan) = begun(&fence, || HARMLESS);
+        let sending = tokio::spawn(sending.run(plan, None));
         assert!(parts.recv().await.unwrap().is_ok());
         fence.raise();
         while let Some(part) = parts.recv().await {
@@ -216,23 +216,26 @@ mod tests {
         sending.await.unwrap();
     }
 
-    /// While a snapshot pins its View, compaction frees nothing.
-    #[tokio::test]
-    async fn a_client_that_takes_nothing_is_cut_off() {
-        let backups = Backups::default();
-        let (sending, mut parts, plan) = begun(&Fence::new());
-        let _other = backups.turn().unwrap();
-        let sending =
-            tokio::spawn(sending.run(plan, backups.turn().unwrap(), |_bytes| Duration::ZERO));
-        assert_eq!(backups.turn().err(), Some(Unavailable::TooManyBackups));
-        while backups.turn().is_err() {
-            tokio::task::yield_now().await;
+    #[tokio::test(start_paused = true)]
+    async fn a_client_may_pause_for_an_hour_unless_that_does_harm() {
+        for (later, expected) in [
+            (HARMLESS, Ok(32)),
+            (Harm { has_waiters: true, ..HARMLESS }, Err(Unavailable::BackupStalled.into())),
+            (Harm { lacks_space: true, ..HARMLESS }, Err(Unavailable::BackupTooSlow.into())),
+        ] {
+            let is_later = Arc::new(AtomicBool::new(false));
+            let seen = Arc::clone(&is_later);
+            let harm = move || if seen.load(Ordering::Relaxed) { later } else { HARMLESS };
+            let (sending, mut parts, plan) = begun(&Fence::new(), harm);
+            tokio::spawn(sending.run(plan, None));
+            tokio::time::sleep(Duration::from_secs(3600)).await;
+            is_later.store(true, Ordering::Relaxed);
+            tokio::time::sleep(2 * HARM_POLL).await;
+            let mut last = None;
+            while let Some(part) = parts.recv().await {
+                last = Some(part.map(|part| part.bytes.len()));
+            }
+            assert_eq!(last, Some(expected));
         }
-        let mut last = None;
-        while let Some(part) = parts.recv().await {
-            last = Some(part);
-        }
-        assert_eq!(last, Some(Err(Unavailable::BackupTooSlow.into())));
-        sending.await.unwrap();
     }
 }

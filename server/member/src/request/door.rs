@@ -14,6 +14,8 @@ use crate::availability::Availability;
 use crate::cluster::Cluster;
 use crate::error::{RequestError, Unavailable};
 use crate::handles::Handles;
+use crate::health::Sickness;
+use crate::limits::SICK_CALL_GRACE;
 use crate::migration::check_not_moved;
 use crate::watch::{WatchMessages, WatchStream, Watches};
 use crate::{Caller, User, audit};
@@ -29,6 +31,8 @@ const MOVED_POLL: Duration = Duration::from_secs(1);
 pub struct Needs {
     /// A state that may be served. Calls that only ask for the member's health do not need it.
     pub state: bool,
+    /// A healthy member, because the call would wait for this member's log or state.
+    pub health: bool,
     /// A member with a vote. Learners serve only what needs no leader.
     pub vote: bool,
     /// A leader, because the client prefers to ask another member instead of waiting.
@@ -66,6 +70,12 @@ impl Door {
         }
         if needs.vote && self.cluster.is_learner() {
             return Err(Unavailable::Learner.into());
+        }
+        if needs.health {
+            self.availability.check_health()?;
+            if self.availability.lacks_state(|| self.cluster.leader().is_some()) {
+                self.availability.await_first_state().await?;
+            }
         }
         if needs.leader && self.cluster.leader().is_none() && !Box::pin(self.finds_leader()).await {
             return Err(Unavailable::NoLeader.into());
@@ -118,8 +128,18 @@ impl Door {
     /// Opens a stream of watches.
     pub fn watch(&self, caller: &Caller) -> Result<(WatchStream, WatchMessages), RequestError> {
         self.availability.check(caller)?;
+        self.availability.check_first_state()?;
         check_not_moved(&self.cluster.view())?;
         Ok(WatchStream::open(&self.watches, caller.clone()))
+    }
+
+    /// Returns when this member is sick, and a call has had a moment to finish. The call must end then, or its client
+    /// would wait in vain. A write may still be applied.
+    pub async fn gives_up(&self) -> Sickness {
+        let cause = self.availability.health().sick().await;
+        // Boxed, so that the future of each call stays small.
+        Box::pin(tokio::time::sleep(SICK_CALL_GRACE)).await;
+        cause
     }
 
     /// Returns when another cluster has taken over. Lasting calls must end then.

@@ -40,7 +40,7 @@ impl LargeAnswers {
     ) -> Result<mpsc::Receiver<Piece>, RequestError> {
         if share.bytes() < keys.memory_bytes() {
             drop(share);
-            share = self.budgets.answers.take(keys.memory_bytes()).await?;
+            share = self.budgets.answers.take(caller.flow(), keys.memory_bytes()).await?;
         }
         // The time in which this member reads a piece does not count against the client.
         share.wait_for(None);
@@ -53,7 +53,7 @@ impl LargeAnswers {
         };
         let limit = taking_time(keys.left_bytes());
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
-        tokio::spawn(send(self.reader.clone(), keys, pieces, counted, limit));
+        tokio::spawn(send(self.reader.of_flow(caller.flow()), keys, pieces, counted, limit));
         Ok(receiver)
     }
 }

@@ -66,7 +66,7 @@ impl LeaseRequests {
         if bytes > self.budgets.answer_bytes_max {
             return Err(Rejection::AnswerTooLarge.into());
         }
-        let mut share = self.budgets.answers.take(bytes).await?;
+        let mut share = self.budgets.answers.take(caller.flow(), bytes).await?;
         let found = self.leases.time_to_live(id, keys).await?;
         self.availability.fence().check()?;
         // The leader answers, which may know other keys than this member.
@@ -81,10 +81,11 @@ impl LeaseRequests {
     /// The leases that this member knows, those with the least time left first.
     pub async fn list(&self, caller: &Caller) -> Result<Vec<LeaseId>, RequestError> {
         self.availability.check(caller)?;
+        self.availability.check_first_state()?;
         permit(&self.published.view(), caller, || vec![Need::User])?;
         let _turn = self.lists.acquire().await;
         let leases = Arc::clone(&self.leases);
-        let all = self.scanners.run(move || leases.all()).await;
+        let all = self.scanners.run_for(caller.flow(), move || leases.all()).await;
         self.availability.fence().check()?;
         let all = all.ok_or(Unavailable::Stopped)?;
         self.permit_keys_of(caller, all.iter().copied(), Need::Read)?;

@@ -3,16 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::checkpoint::Meta;
+use kvd_core::snapshot::Capture;
+use kvd_etcd_files::Plan;
+use kvd_net::shutdown::Shutdown;
+use kvd_storage::space::Level;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
-use super::Reader;
-use super::backup::{Backup, Backups};
+use super::backup::{Backup, Part, Sending};
+use super::backup_queue::{Harm, Queue};
 use super::state_reader::{StateReader, taking_time};
+use super::{Quota, Reader};
 use crate::Caller;
 use crate::apply::{Applier, ApplyError};
 use crate::availability::Availability;
 use crate::error::{RequestError, Unavailable};
 use crate::handles::Handles;
+use crate::limits::QUOTA_WARNING_PERCENT;
 use crate::raft::Checkpoints;
 
 /// How long a snapshot waits for a leader to confirm which writes were acknowledged before it.
@@ -21,7 +29,7 @@ const BARRIER_LIMIT: Duration = Duration::from_secs(2);
 /// Pause between two attempts to get that confirmation.
 const BARRIER_PAUSE: Duration = Duration::from_millis(50);
 
-/// The time in which the member's own backup must take a snapshot. An object store may be far slower than a client.
+/// The time after which a snapshot for the member's own backup is overdue. An object store may be far slower than a client.
 const OWN_LIMIT: Duration = Duration::from_secs(4 * 3600);
 
 /// How long a stopping member waits for its last checkpoint. One of the usual size takes a fraction of that.
@@ -66,7 +74,9 @@ pub struct Maintenance {
     state_reader: StateReader,
     applier: Applier,
     checkpoints: Checkpoints,
-    backups: Backups,
+    backups: Queue,
+    quota: Quota,
+    shutdown: Shutdown,
     defragments: mpsc::Sender<Defragment>,
 }
 
@@ -83,33 +93,64 @@ impl Maintenance {
             state_reader,
             applier: handles.applier.clone(),
             checkpoints: handles.checkpoints.clone(),
-            backups: Backups::default(),
+            backups: Queue::new(),
+            quota: Quota::new(handles),
+            shutdown: handles.world.shutdown.clone(),
             defragments,
         }
     }
 
     /// This member's state as a file, with every write acknowledged before the call. Without a leader, the file has
     /// what this member has applied, because a snapshot may be needed most at such a time.
-    pub async fn backup(&self, caller: &Caller) -> Result<Backup, RequestError> {
+    ///
+    /// The client waits for its turn within the stream, because some clients allow only seconds for opening it.
+    pub fn backup(&self, caller: &Caller) -> Result<mpsc::Receiver<Part>, RequestError> {
         self.availability.check(caller)?;
-        self.begin_backup(taking_time).await
-    }
-
-    /// The same for the backups that this member writes itself.
-    pub async fn own_backup(&self) -> Result<Backup, RequestError> {
-        self.begin_backup(|bytes| taking_time(bytes).max(OWN_LIMIT)).await
-    }
-
-    async fn begin_backup(&self, limit: fn(u64) -> Duration) -> Result<Backup, RequestError> {
-        let turn = self.backups.turn()?;
-        let has_all = async {
-            while self.reader.barrier().await.is_err() {
-                tokio::time::sleep(BARRIER_PAUSE).await;
+        self.availability.check_first_state()?;
+        let turn = self.backups.enter()?;
+        let (sending, parts) = self.sending(taking_time, Some(self.backups.clone()));
+        let (reader, applier) = (Arc::clone(&self.reader), self.applier.clone());
+        let shutdown = self.shutdown.clone();
+        tokio::spawn(async move {
+            let turn = tokio::select! {
+                biased;
+                () = sending.abandoned() => return,
+                turn = turn => turn,
+                () = shutdown.begun() => return sending.fail(Unavailable::Stopped).await,
+            };
+            match capture(&reader, &applier).await {
+                Ok(capture) => sending.run(Plan::new(capture), Some(turn)).await,
+                Err(reason) => sending.fail(reason).await,
             }
-        };
-        let _as_it_is_here = tokio::time::timeout(BARRIER_LIMIT, has_all).await;
-        let capture = self.applier.capture().await.map_err(|_stopping| Unavailable::Stopped)?;
-        Ok(Backup::begin(capture, self.state_reader.clone(), turn, limit))
+        });
+        Ok(parts)
+    }
+
+    /// The same for the backups that this member writes itself, one at a time. They do not wait behind clients.
+    pub async fn own_backup(&self) -> Result<Backup, RequestError> {
+        let capture = capture(&self.reader, &self.applier).await?;
+        let Meta { applied: at, revision, .. } = *capture.meta();
+        let hash = capture.view().file_hash();
+        let (sending, parts) = self.sending(|bytes| taking_time(bytes).max(OWN_LIMIT), None);
+        tokio::spawn(sending.run(Plan::new(capture), None));
+        Ok(Backup { at, revision, hash, parts })
+    }
+
+    /// Prepares a transfer that takes a turn of this queue, if any.
+    fn sending(
+        &self,
+        limit: fn(u64) -> Duration,
+        queue: Option<Queue>,
+    ) -> (Sending, mpsc::Receiver<Part>) {
+        let (applier, quota) = (self.applier.clone(), self.quota.clone());
+        Sending::new(self.state_reader.clone(), limit, move || {
+            let is_nearly_full = quota.disk() < Level::Plenty
+                || quota.is_used(&applier.published().view(), QUOTA_WARNING_PERCENT);
+            Harm {
+                has_waiters: queue.as_ref().is_some_and(Queue::has_waiters),
+                lacks_space: is_nearly_full && !applier.pins().waited(Instant::now()).is_zero(),
+            }
+        })
     }
 
     /// Frees the disk space that the state does not need, and returns when that is done. Reads and writes continue
@@ -152,4 +193,15 @@ impl Maintenance {
     pub fn forge_next_put(&self, value: bytes::Bytes) {
         self.applier.forge_next_put(value);
     }
+}
+
+/// The state with every acknowledged write, or as this member has it if no leader confirms that in time.
+async fn capture(reader: &Reader, applier: &Applier) -> Result<Capture, Unavailable> {
+    let has_all = async {
+        while reader.barrier().await.is_err() {
+            tokio::time::sleep(BARRIER_PAUSE).await;
+        }
+    };
+    let _as_it_is_here = tokio::time::timeout(BARRIER_LIMIT, has_all).await;
+    applier.capture().await.map_err(|_stopping| Unavailable::Stopped)
 }

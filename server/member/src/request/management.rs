@@ -1,4 +1,4 @@
-//! Prepares changes of users, roles and alarms for the log.
+//! Prepares changes of users, roles, quotas and alarms for the log.
 
 use kvd_core::auth::{Auth, AuthChange};
 use kvd_core::command::Command;
@@ -7,7 +7,22 @@ use kvd_core::excess::check_command;
 use super::Reader;
 use crate::cluster::{Cluster, has_started};
 use crate::error::{RequestError, Unavailable};
-use crate::peer::identity::{AUTH_SINCE, BOUNDS_SINCE};
+use crate::peer::identity::{AUTH_SINCE, BOUNDS_SINCE, QUOTAS_SINCE};
+
+/// Something that earlier releases cannot read in the log.
+struct Feature {
+    name: &'static str,
+    /// The first minor version of the protocol that has it.
+    since: u32,
+    /// The error while a member runs an earlier one.
+    refusal: Unavailable,
+}
+
+const USERS: Feature =
+    Feature { name: "users and roles", since: AUTH_SINCE, refusal: Unavailable::NotCapable };
+
+const QUOTAS: Feature =
+    Feature { name: "quotas", since: QUOTAS_SINCE, refusal: Unavailable::QuotasUnknown };
 
 /// Refuses a command that exceeds a limit or that a member could not read, and chooses its form in the log.
 pub(super) async fn prepare(
@@ -19,31 +34,37 @@ pub(super) async fn prepare(
         // A client may have made room a moment ago, through another member.
         check_command(&reader.barrier().await?, command)?;
     }
-    if let Command::Auth(change) = command {
-        ensure_auth_is_known(cluster).await?;
-        keep_token_key_private(cluster, change).await;
+    // Once the state has users or quotas, every member knows them.
+    match command {
+        Command::Auth(change) => {
+            if **cluster.view().auth() == Auth::default() {
+                ensure_known(cluster, &USERS).await?;
+            }
+            keep_token_key_private(cluster, change).await;
+        }
+        Command::Quota(_) if cluster.view().quotas().is_empty() => {
+            ensure_known(cluster, &QUOTAS).await?;
+        }
+        _ => {}
     }
     Ok(())
 }
 
-/// Refuses unless all members know users and roles. Once there are some, every member does.
-async fn ensure_auth_is_known(cluster: &Cluster) -> Result<(), RequestError> {
-    let view = cluster.view();
-    if **view.auth() != Auth::default() {
-        return Ok(());
-    }
+/// Refuses unless all members support a feature.
+async fn ensure_known(cluster: &Cluster, feature: &Feature) -> Result<(), RequestError> {
+    let (view, what) = (cluster.view(), feature.name);
     for (member, version) in cluster.ask_versions().await {
         let name = cluster.name_of(member);
         match version {
-            Some(version) if version >= AUTH_SINCE => {}
+            Some(version) if version >= feature.since => {}
             Some(_) => {
-                tracing::warn!(%member, name, "this member's release does not support users and roles");
-                return Err(Unavailable::NotCapable.into());
+                tracing::warn!(%member, name, "this member's release does not support {what}");
+                return Err(feature.refusal.into());
             }
-            // It will get the users with its first state.
+            // It has no data yet. If it starts with an earlier release, it stops at what it cannot read.
             None if !has_started(&view, member) => {}
             None => {
-                tracing::warn!(%member, name, "this member does not respond, so it may not support users and roles");
+                tracing::warn!(%member, name, "this member does not respond, so it may not support {what}");
                 return Err(Unavailable::MemberSilent.into());
             }
         }

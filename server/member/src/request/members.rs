@@ -7,11 +7,13 @@ use kvd_core::ids::MemberId;
 use kvd_core::members::MemberChange;
 use kvd_core::tables::Members;
 use kvd_proto::members::ProgressReply;
+use tokio::time::{Instant, sleep};
 
 use crate::availability::Availability;
 use crate::cluster::Cluster;
 use crate::error::{MoveRefused, RequestError};
 use crate::handles::Handles;
+use crate::handover::Reason;
 use crate::quorum::members::MemberChanges;
 use crate::quorum::progress;
 use crate::raft::SnapshotSender;
@@ -64,7 +66,8 @@ impl MemberRequests {
         progress::seen(&self.cluster, &self.snapshots)
     }
 
-    /// Hands leadership to a voter. Returns whether that member leads afterwards.
+    /// Hands leadership to a voter. Returns whether that member leads afterwards. A sick voter is refused, because it
+    /// would hand leadership back.
     pub async fn move_leader(
         &self,
         caller: &Caller,
@@ -79,18 +82,23 @@ impl MemberRequests {
         if target == self.cluster.own_id() {
             return Ok(true);
         }
-        let raft = &self.cluster.raft;
-        let votes =
-            self.cluster.view().membership().1.voters.iter().any(|set| set.contains(&target));
-        if !votes || !raft.transfer_targets().contains(&target) {
+        let handovers = &self.cluster.handovers;
+        let situation = handovers.situation();
+        let responds = situation.present.get(&target).is_some_and(|it| it.matched.is_some());
+        if !situation.voters.contains(&target) || !responds {
             return Err(MoveRefused::BadTransferee);
         }
-        let moved = async {
-            // This member accepts no writes after its offer, so a slow target catches up before.
-            raft.until_caught_up(target).await;
-            raft.offer_leadership(target).await
-        };
-        let moved = tokio::time::timeout(self.timeout, moved).await;
-        Ok(matches!(moved, Ok(Ok(leader)) if leader == target))
+        // A passing hiccup of the target is no reason to refuse.
+        let deadline = Instant::now() + 2 * situation.election;
+        while let Some(cause) = handovers.situation().objection_to(target) {
+            if Instant::now() >= deadline {
+                let (name, cause) = (self.cluster.name_of(target), cause.name());
+                tracing::info!(%target, name, cause, "leadership is not moved to a sick member");
+                return Err(MoveRefused::BadTransferee);
+            }
+            sleep(situation.election / 10).await;
+        }
+        let moved = handovers.hand_over(target, Reason::Requested, self.timeout).await;
+        Ok(moved.is_ok_and(|leader| leader == target))
     }
 }

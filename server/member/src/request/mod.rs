@@ -10,6 +10,8 @@
 //! and whether the store may grow. The state machine decides what all members must decide alike.
 
 mod backup;
+mod backup_queue;
+mod compression;
 mod door;
 mod journal;
 mod large_answers;
@@ -27,6 +29,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 pub use self::backup::{Backup, BackupPart};
+pub(crate) use self::compression::Compression;
 pub use self::door::{Door, Needs};
 pub use self::journal::Journal;
 pub use self::large_answers::LargeAnswers;
@@ -46,6 +49,7 @@ pub(crate) struct Requests {
     pub(crate) reader: Arc<Reader>,
     pub(crate) large_answers: LargeAnswers,
     pub(crate) writer: Arc<Writer>,
+    pub(crate) compression: Compression,
     pub(crate) leases: LeaseRequests,
     pub(crate) members: MemberRequests,
     pub(crate) maintenance: Maintenance,
@@ -61,10 +65,12 @@ impl Requests {
         let reader = Arc::new(Reader::new(handles));
         let fence = handles.availability.fence().clone();
         let state = StateReader::new(handles.readers.clone(), fence, handles.world.fatal.clone());
+        let compression = Compression::new(handles);
         Self {
             door: Door::new(handles),
             large_answers: LargeAnswers::new(state.clone(), Arc::clone(&handles.budgets)),
-            writer: Arc::new(Writer::new(handles, Arc::clone(&reader))),
+            writer: Arc::new(Writer::new(handles, Arc::clone(&reader), compression.clone())),
+            compression,
             leases: LeaseRequests::new(handles),
             members: MemberRequests::new(handles),
             maintenance: Maintenance::new(handles, Arc::clone(&reader), state, defragments),

@@ -6,8 +6,10 @@
 //!   brief, from memory       brief, with the disk    all others
 //! ```
 //!
-//! So a brief read never waits for a long one.
+//! So a brief read never waits for a long one. On the other threads clients take turns. The caller's thread knows no
+//! turns, so it leaves all but tiny reads to the readers once it spends most of its time on reads.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,8 +21,8 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::Rejection;
 use kvd_core::query::{Query, QueryResult};
 use kvd_core::view::{Access, ReadError, View};
-use prometheus_client::metrics::counter::Counter;
-use tokio::time::Instant;
+use kvd_telemetry::metrics::ReadMeters;
+use tokio::time::{Instant, timeout};
 
 use super::door::permit;
 use crate::Caller;
@@ -28,9 +30,12 @@ use crate::availability::Availability;
 use crate::budget::{Budgets, Share};
 use crate::cluster::Cluster;
 use crate::error::{RequestError, Unavailable};
+use crate::fair::{Demand, Flow, Throttle};
 use crate::fatal::FatalSignal;
 use crate::handles::Handles;
-use crate::limits::{BRIEF_ANSWER_BYTES, BRIEF_WORK, SMALL_SHARE_BYTES};
+use crate::limits::{
+    BRIEF_ANSWER_BYTES, BRIEF_WORK, CALL_COST, READ_WINDOW_MIN, SMALL_SHARE_BYTES,
+};
 use crate::migration::check_not_moved;
 use crate::quorum::reads::ReadRounds;
 use crate::threads::ReaderPool;
@@ -42,6 +47,17 @@ const BRIEF: Cost = Cost {
     answer: BRIEF_ANSWER_BYTES,
     sorting: BRIEF_ANSWER_BYTES,
 };
+
+/// The limit of a read that takes no longer than the rest of its call.
+const TINY: Cost = Cost { keys: 128, work: 64 << 10, answer: 64 << 10, sorting: 64 << 10 };
+
+/// The time of reads that a thread may be ahead of its share, which is three quarters.
+const BURST: Duration = Duration::from_millis(1);
+
+thread_local! {
+    /// When the reads that ran on this thread would end if they had only their share of its time.
+    static BUSY_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// The result of a read, or `None` if it reached its limit; and what it has cost.
 pub(super) type Measured<T> = (Option<T>, Cost);
@@ -61,11 +77,13 @@ pub struct Reader {
     cluster: Cluster,
     availability: Arc<Availability>,
     rounds: ReadRounds,
+    /// Limits the readers of a round, because all of them are served before any later request.
+    throttle: Throttle,
     budgets: Arc<Budgets>,
     readers: ReaderPool,
     scanners: ReaderPool,
     fatal: FatalSignal,
-    ranges: Counter,
+    meters: ReadMeters,
     /// How long a request may take.
     timeout: Duration,
 }
@@ -87,10 +105,14 @@ impl AdmittedRead<'_> {
     ) -> Result<(Q::Answer, Revision, Share), RequestError> {
         let Self { reader, caller, consistency } = self;
         reader.availability.check(caller)?;
+        if caller.user.actor().is_some() && reader.availability.hindrance().is_some() {
+            Box::pin(reader.check_hindered(consistency, query.needs())).await?;
+        }
+        let flow = caller.flow();
         let view = match consistency {
             Consistency::Serializable => reader.cluster.view(),
             Consistency::Linearizable if active(Mutant::NoReadBarrier) => reader.cluster.view(),
-            Consistency::Linearizable => reader.barrier().await?,
+            Consistency::Linearizable => reader.barrier_in_turn(flow).await?,
         };
         permit(&view, caller, || query.needs())?;
         // The member's own reads pass, because a failed liveness probe would restart it.
@@ -100,7 +122,7 @@ impl AdmittedRead<'_> {
         {
             return Err(moved.into());
         }
-        let (answer, mut share) = reader.answer_query(&view, query).await?;
+        let (answer, mut share) = reader.answer_query(flow, &view, query).await?;
         share.wait_for(caller.client.as_deref());
         Ok((answer, view.revision(), share))
     }
@@ -112,11 +134,12 @@ impl Reader {
             cluster: handles.cluster.clone(),
             availability: Arc::clone(&handles.availability),
             rounds: handles.rounds.clone(),
+            throttle: Throttle::new(READ_WINDOW_MIN),
             budgets: Arc::clone(&handles.budgets),
             readers: handles.readers.clone(),
             scanners: handles.scanners.clone(),
             fatal: handles.world.fatal.clone(),
-            ranges: handles.world.meters.reads.ranges.clone(),
+            meters: handles.world.meters.reads.clone(),
             timeout: handles.config.limits.request_timeout(),
         }
     }
@@ -146,9 +169,28 @@ impl Reader {
         Ok((answer, revision))
     }
 
-    /// Counts a read of keys, for the metrics.
-    pub fn count_range(&self) {
-        self.ranges.inc();
+    /// Whether a member that is sick, or has no state yet, serves a client's read all the same.
+    async fn check_hindered(
+        &self,
+        consistency: Consistency,
+        needs: Vec<Need>,
+    ) -> Result<(), Unavailable> {
+        let is_local = consistency == Consistency::Serializable;
+        if !is_local {
+            self.availability.check_health()?;
+        }
+        // While a cluster forms, a linearizable read waits for it, and operators may look at the members.
+        let reads_keys = needs.iter().any(|need| matches!(need, Need::Read(_)));
+        let has_leader = || self.cluster.leader().is_some();
+        if self.availability.lacks_state(has_leader) || (is_local && reads_keys) {
+            self.availability.await_first_state().await?;
+        }
+        Ok(())
+    }
+
+    /// Counts the reads of keys in one request, for the metrics.
+    pub fn count_ranges(&self, count: usize) {
+        self.meters.count(count as u64, 0);
     }
 
     /// A View that has every write acknowledged before the call.
@@ -169,9 +211,25 @@ impl Reader {
         Ok(view)
     }
 
+    /// The same for a client, once it is its turn.
+    async fn barrier_in_turn(&self, flow: Flow) -> Result<View, Unavailable> {
+        let demand = Demand { flow, cost: CALL_COST };
+        let turn = match self.throttle.try_enter(demand) {
+            Some(turn) => turn,
+            None => {
+                let turn = Box::pin(timeout(self.timeout, self.throttle.enter(demand))).await;
+                turn.map_err(|_elapsed| Unavailable::Timeout)?
+            }
+        };
+        let view = self.barrier().await?;
+        self.throttle.leave(turn, || true);
+        Ok(view)
+    }
+
     /// Answers a query, and returns the share of the budget that covers the answer's memory.
     async fn answer_query<Q: Query>(
         &self,
+        flow: Flow,
         view: &View,
         query: Q,
     ) -> Result<(Q::Answer, Share), RequestError> {
@@ -186,7 +244,8 @@ impl Reader {
         let mut room = room.min(bytes_max);
         let mut share = Share::default();
         loop {
-            let (answer, used) = self.measured(view, Cost { answer: room, ..limit }, &read).await?;
+            let (answer, used) =
+                self.measured(flow, view, Cost { answer: room, ..limit }, &read).await?;
             match answer {
                 Some(answer) if used.answer <= share.bytes() => {
                     share.shrink(used.answer);
@@ -203,13 +262,14 @@ impl Reader {
                 None => return Err(excess(used, limit).into()),
             }
             drop(share);
-            share = budget.take(room).await?;
+            share = budget.take(flow, room).await?;
         }
     }
 
     /// Runs a read within a limit. It may run up to three times.
     pub(super) async fn measured<T, F>(
         &self,
+        flow: Flow,
         view: &View,
         limit: Cost,
         read: &Arc<F>,
@@ -219,12 +279,13 @@ impl Reader {
         F: Fn(&View, Access) -> QueryResult<T> + Send + Sync + 'static,
     {
         let brief = limit.at_most(BRIEF);
-        let (mut found, mut used) = attempt(view.clone(), Access::Memory, brief, &**read);
+        let (mut found, mut used) = attempt_here(view.clone(), brief, &**read);
         for (threads, within) in [(&self.readers, brief), (&self.scanners, limit)] {
             if matches!(found, Err(ReadError::Miss)) && used.is_within(within) {
                 let caller = Arc::new(());
                 let (view, read) = (view.clone().asked_by(&caller), Arc::clone(read));
-                let run = threads.run(move || attempt(view, Access::Disk, within, &*read));
+                let run =
+                    threads.run_for(flow, move || attempt(view, Access::Disk, within, &*read));
                 (found, used) = Box::pin(run).await.ok_or(Unavailable::Stopped)?;
             }
         }
@@ -247,6 +308,24 @@ impl Reader {
             }
         }
     }
+}
+
+/// Reads from memory on the caller's thread.
+fn attempt_here<T>(
+    view: View,
+    limit: Cost,
+    read: impl Fn(&View, Access) -> QueryResult<T>,
+) -> (QueryResult<T>, Cost) {
+    let begun = Instant::now();
+    let busy_until = BUSY_UNTIL.get().map_or(begun, |until| until.max(begun));
+    let limit = if busy_until - begun > BURST { limit.at_most(TINY) } else { limit };
+    let (found, used) = attempt(view, Access::Memory, limit, read);
+    if !used.is_within(TINY) {
+        let took = begun.elapsed();
+        // The simulator's clock stands still, and its runs share threads.
+        BUSY_UNTIL.set((!took.is_zero()).then(|| busy_until + took * 4 / 3));
+    }
+    (found, used)
 }
 
 fn attempt<T>(

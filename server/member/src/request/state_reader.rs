@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvd_core::view::ReadError;
 
 use crate::error::Unavailable;
+use crate::fair::Flow;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
 use crate::limits::{TAKEN_BYTES_PER_SECOND_MIN, TAKING_GRACE};
@@ -14,13 +15,19 @@ use crate::threads::ReaderPool;
 #[derive(Clone)]
 pub(super) struct StateReader {
     readers: ReaderPool,
+    flow: Flow,
     fence: Fence,
     fatal: FatalSignal,
 }
 
 impl StateReader {
     pub(super) fn new(readers: ReaderPool, fence: Fence, fatal: FatalSignal) -> Self {
-        Self { readers, fence, fatal }
+        Self { readers, flow: Flow::OWN, fence, fatal }
+    }
+
+    /// A reader whose reads take their turns in this flow.
+    pub(super) fn of_flow(&self, flow: Flow) -> Self {
+        Self { flow, ..self.clone() }
     }
 
     /// Returns nothing from a state that is wrong.
@@ -28,7 +35,7 @@ impl StateReader {
         &self,
         read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let result = self.readers.run(read).await.ok_or(Unavailable::Stopped)?;
+        let result = self.readers.run_for(self.flow, read).await.ok_or(Unavailable::Stopped)?;
         if self.fence.is_raised() {
             return Err(Unavailable::Diverged);
         }

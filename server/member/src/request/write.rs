@@ -2,17 +2,21 @@
 //! machine would refuse it, and waits until it has the memory for the answer.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_core::auth::Need;
 use kvd_core::command::{Actor, AlarmChange, AlarmKind, Command, Proposal, TxnOp};
 use kvd_core::limits::{KEY_WORK, TXN_WORK_MAX};
 use kvd_core::meter::Cost;
 use kvd_core::outcome::{Applied, Hold, Rejection};
+use kvd_core::quota;
 use kvd_core::range::KeyRange;
 use kvd_core::view::View;
 use kvd_storage::space::Level;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::compression::Compression;
 use super::door::permit;
 use super::management::prepare;
 use super::quota::Quota;
@@ -21,11 +25,15 @@ use crate::availability::Availability;
 use crate::budget::{Budgets, Share};
 use crate::cluster::Cluster;
 use crate::error::{RequestError, Unavailable};
+use crate::fair::{Demand, Flow};
 use crate::handles::Handles;
-use crate::limits::{PROPOSAL_BYTE_WORK, ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE};
+use crate::limits::{
+    CALL_COST, KEY_COST, PROPOSAL_BYTE_WORK, ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE,
+};
 use crate::migration::changes_hold;
 use crate::peer::identity::BOUNDS_SINCE;
 use crate::quorum::propose::Proposer;
+use crate::refusals::{Refusals, Refused};
 use crate::{Caller, audit};
 
 /// Serves writes.
@@ -34,9 +42,13 @@ pub struct Writer {
     availability: Arc<Availability>,
     reader: Arc<Reader>,
     proposer: Arc<Proposer>,
+    compression: Compression,
     budgets: Arc<Budgets>,
     quota: Quota,
+    refusals: Refusals,
     roleless_writes: Ration,
+    /// How long a request may take.
+    timeout: Duration,
 }
 
 /// A write that this member has admitted.
@@ -56,15 +68,22 @@ impl AdmittedWrite<'_> {
 }
 
 impl Writer {
-    pub(super) fn new(handles: &Handles<'_>, reader: Arc<Reader>) -> Self {
+    pub(super) fn new(
+        handles: &Handles<'_>,
+        reader: Arc<Reader>,
+        compression: Compression,
+    ) -> Self {
         Self {
             cluster: handles.cluster.clone(),
             availability: Arc::clone(&handles.availability),
             reader,
+            compression,
             proposer: Arc::clone(&handles.proposer),
             budgets: Arc::clone(&handles.budgets),
             quota: Quota::new(handles),
+            refusals: handles.refusals.clone(),
             roleless_writes: Ration::default(),
+            timeout: handles.config.limits.request_timeout(),
         }
     }
 
@@ -78,6 +97,11 @@ impl Writer {
     ) -> Result<AdmittedWrite<'a>, RequestError> {
         self.check_space(caller, cost_bytes, command.as_ref().ok()).await?;
         Ok(AdmittedWrite { writer: self, caller, command: command? })
+    }
+
+    /// The quotas of prefixes and users as this member has applied them, with the writes that they have refused here.
+    pub fn quotas(&self) -> Vec<(quota::Quota, Refused)> {
+        self.refusals.of(self.cluster.view().quotas())
     }
 
     /// Writes a command of the member itself, which no quota limits.
@@ -144,7 +168,7 @@ impl Writer {
     ) -> Result<(Applied, Share), RequestError> {
         self.availability.check(caller)?;
         self.availability.belongs().await?;
-        if matches!(command, Command::Auth(_) | Command::Alarm(_)) {
+        if matches!(command, Command::Auth(_) | Command::Quota(_) | Command::Alarm(_)) {
             // Rare steps are boxed, so that the future of each write stays small.
             Box::pin(prepare(&self.cluster, &self.reader, &mut command)).await?;
         }
@@ -157,6 +181,9 @@ impl Writer {
         let applied = self.screen_and_propose(caller, command).await;
         if let Some(write) = audited {
             write.end(&applied);
+        }
+        if let Err(RequestError::Rejected(Rejection::QuotaFull(id))) = applied {
+            self.refusals.count(self.cluster.view().quotas(), id, |refused| refused.full += 1);
         }
         let (applied, mut share) = applied?;
         share.wait_for(caller.client.as_deref());
@@ -176,19 +203,20 @@ impl Writer {
         let proposal = Arc::new(self.proposal(caller, command));
         let encoded = self.proposer.encode(&proposal)?;
         if proposal.actor.is_none() {
-            return Ok((self.proposer.propose(encoded).await?, Share::default()));
+            return Ok((self.proposer.propose(Demand::OWN, encoded).await?, Share::default()));
         }
+        let flow = caller.flow();
         let mut view = self.cluster.view();
-        let mut foreseen = self.foresee(&view, &proposal).await;
+        let mut foreseen = self.foresee(flow, &view, &proposal).await;
         if matches!(foreseen, Err(RequestError::Rejected(Rejection::FutureRevision)))
             && let Some(rest) = without_order_guard(&proposal)
         {
-            foreseen = Box::pin(self.foresee(&view, &Arc::new(rest))).await;
+            foreseen = Box::pin(self.foresee(flow, &view, &Arc::new(rest))).await;
         }
         if matches!(foreseen, Err(RequestError::Rejected(_))) {
             // The reason may have ended a moment ago, through another member.
             view = Box::pin(self.reader.barrier()).await?;
-            foreseen = Box::pin(self.foresee(&view, &proposal)).await;
+            foreseen = Box::pin(self.foresee(flow, &view, &proposal)).await;
         }
         // A request that was applied keeps its answer, whatever has changed since.
         let cost = match (self.reader.checked(view.recall(&proposal)), foreseen) {
@@ -203,20 +231,30 @@ impl Writer {
         if lacks_role(&view, proposal.actor.as_ref()) {
             self.roleless_writes.take(Instant::now())?;
         }
-        // Its keys and values are parts of the connection's buffer, and the View would hold up compaction.
-        drop((proposal, view));
-        let share = self.budgets.answers.take(cost.answer).await?;
+        // The View would hold up compaction.
+        drop(view);
+        let compressed = self.compression.encode(flow, &proposal).await;
+        // Its keys and values are parts of the connection's buffer.
+        drop(proposal);
+        let bytes = encoded.len() as u64 + cost.answer + cost.work;
+        let demand = Demand { flow, cost: CALL_COST + bytes + KEY_COST * cost.keys };
+        if self.budgets.unsealed.is_narrow() {
+            let passed = Box::pin(timeout(self.timeout, self.budgets.unsealed.pass(demand))).await;
+            passed.map_err(|_elapsed| Unavailable::TooManyRequests)?;
+        }
+        let share = self.budgets.answers.take(flow, cost.answer).await?;
         let work = cost.work.max(KEY_WORK * cost.keys)
             + cost.answer
             + PROPOSAL_BYTE_WORK * encoded.len() as u64;
-        let turn = self.budgets.applying.take(work).await?;
+        let turn = self.budgets.applying.take(flow, work).await?;
         let applied = if turn.bytes() == 0 {
-            self.proposer.propose(encoded).await?
+            propose(&self.proposer, demand, encoded, compressed).await?
         } else {
             // The entry stays in the log if its client gives up, so its turn must not end with the call.
             let proposer = Arc::clone(&self.proposer);
-            let proposed = tokio::spawn(async move { (proposer.propose(encoded).await, turn).0 });
-            proposed.await.map_err(|_ended| Unavailable::Timeout)??
+            let proposed =
+                async move { (propose(&proposer, demand, encoded, compressed).await, turn).0 };
+            tokio::spawn(proposed).await.map_err(|_ended| Unavailable::Timeout)??
         };
         self.cover(applied, share)
     }
@@ -234,14 +272,19 @@ impl Writer {
     }
 
     /// The cost of the proposal in this View, or the reason for its rejection.
-    async fn foresee(&self, view: &View, proposal: &Arc<Proposal>) -> Result<Cost, RequestError> {
+    async fn foresee(
+        &self,
+        flow: Flow,
+        view: &View,
+        proposal: &Arc<Proposal>,
+    ) -> Result<Cost, RequestError> {
         self.reader.checked(view.recall(proposal))?;
         // A single put or delete passes over its keys once, however many there are.
         let limit = if matches!(proposal.command, Command::Txn(_)) { Cost::TXN } else { Cost::ANY };
         let limit = limit.with_memory(self.budgets.answer_bytes_max);
         let proposal = Arc::clone(proposal);
         let read = Arc::new(move |view: &View, access| view.foresee(&proposal, access));
-        match self.reader.measured(view, limit, &read).await? {
+        match self.reader.measured(flow, view, limit, &read).await? {
             (Some(()), used) => Ok(used),
             (None, used) => Err(excess(used, limit).into()),
         }
@@ -264,6 +307,22 @@ impl Writer {
         share.shrink(bytes);
         Ok((applied, share))
     }
+}
+
+/// Proposes the compressed form of a proposal if there is one, and the plain form if its dictionary was removed meanwhile.
+async fn propose(
+    proposer: &Proposer,
+    demand: Demand,
+    plain: Bytes,
+    compressed: Option<Bytes>,
+) -> Result<Applied, RequestError> {
+    if let Some(compressed) = compressed {
+        match proposer.propose(demand, compressed).await {
+            Err(RequestError::Rejected(Rejection::NotDecompressed)) => {}
+            outcome => return outcome,
+        }
+    }
+    proposer.propose(demand, plain).await
 }
 
 /// Rations the writes of all users without a role. As in etcd, they may grant and revoke leases, although they can attach

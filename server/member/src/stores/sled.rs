@@ -229,6 +229,7 @@ struct New {
 
 impl NewStore for New {
     fn put_block(&mut self, id: BlockId, block: Bytes) -> Result<(), StoreError> {
+        self.place.shared.data_dir().require(Format::of_block(&block)).map_err(failed)?;
         self.receiver.put_block(id, &block)
     }
 

@@ -1,5 +1,7 @@
 //! Has checkpoints made regularly, and follows them up: the applier frees its copies, and the log below is purged.
 
+use std::sync::Arc;
+
 use kvd_core::checkpoint::Meta;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
@@ -8,10 +10,11 @@ use kvd_storage::space::Level;
 use tokio::sync::{mpsc, watch};
 
 use crate::apply::{Applier, ApplyError, Published};
+use crate::config::FreeBytes;
 use crate::handles::Handles;
 use crate::limits::{
     CHECKPOINT_INTERVAL, LOG_RETAINED_BYTES, LOG_RETAINED_BYTES_MIN, LOG_RETAINED_FOR_BACKUP_BYTES,
-    LOG_RETAINED_FOR_SNAPSHOT_BYTES, LOG_RETAINED_PERCENT,
+    LOG_RETAINED_PERCENT, log_bytes_max,
 };
 use crate::raft::{Checkpoints, ConsensusError, Raft, SnapshotSender};
 
@@ -71,6 +74,7 @@ pub(super) struct Purge {
     checkpoints: Checkpoints,
     snapshots: SnapshotSender,
     space: watch::Receiver<Level>,
+    free_bytes: FreeBytes,
     journaled: watch::Receiver<Index>,
     retention: Retention,
 }
@@ -84,6 +88,7 @@ impl Purge {
             checkpoints: handles.checkpoints.clone(),
             snapshots: handles.snapshots.clone(),
             space: handles.world.space.clone(),
+            free_bytes: Arc::clone(&handles.world.free_bytes),
             journaled: handles.journaled.subscribe(),
             retention: Retention::of_entries(handles.config.snapshot_catchup_entries),
         }
@@ -115,7 +120,7 @@ impl Purge {
         let by_bytes = match retention.bytes {
             0 => previous,
             bytes => {
-                let share = self.published.view().live_bytes() / 100 * LOG_RETAINED_PERCENT;
+                let share = self.published.view().stored_bytes() / 100 * LOG_RETAINED_PERCENT;
                 log.beyond_newest(bytes.min(share.max(LOG_RETAINED_BYTES_MIN)))
             }
         };
@@ -123,7 +128,8 @@ impl Purge {
         // A peer that is being sent a snapshot needs the entries after it next. Without them, a slow transfer would be
         // followed by another one.
         if let Some(sent) = self.snapshots.oldest_on_its_way() {
-            upto = upto.min(sent.max(log.beyond_newest(LOG_RETAINED_FOR_SNAPSHOT_BYTES)));
+            let limit = log_bytes_max(log.bytes(), (self.free_bytes)());
+            upto = upto.min(sent.max(log.beyond_newest(limit)));
         }
         if *self.space.borrow() == Level::Plenty {
             let limit = log.beyond_newest(LOG_RETAINED_FOR_BACKUP_BYTES);
@@ -136,6 +142,17 @@ impl Purge {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_for_a_follower_may_take_a_quarter_of_the_free_space() {
+        assert_eq!(log_bytes_max(0, 100 << 30), 25 << 30);
+        assert_eq!(
+            log_bytes_max(20 << 30, 80 << 30),
+            25 << 30,
+            "its own growth does not lower the limit"
+        );
+        assert_eq!(log_bytes_max(0, 0), 1 << 30);
+    }
 
     #[test]
     fn only_fewer_entries_than_the_default_shorten_the_log() {

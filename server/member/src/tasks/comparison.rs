@@ -16,6 +16,7 @@ use kvd_storage::datadir::{DataDirError, Divergence, Marker, MarkerFiles};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::supervisor::Done;
 use crate::agreement::hear;
 use crate::agreement::verdict::{Odd, Split, Told, Value, Verdict, is_unanimous, judge};
 use crate::apply::Applier;
@@ -62,14 +63,10 @@ impl Comparison {
         }
     }
 
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self) -> Done {
         let odd = self.until_odd().await;
         self.step_aside(&odd).await;
-        // A fenced leader refuses the writes of the whole cluster, so it tries until another member takes over.
-        loop {
-            sleep(self.interval).await;
-            self.cluster.resign().await;
-        }
+        Done
     }
 
     /// Compares until this member's own state is wrong.
@@ -98,7 +95,8 @@ impl Comparison {
         }
     }
 
-    /// Takes this member out of service, because its state differs from the majority's.
+    /// Takes this member out of service, because its state differs from the majority's. If it leads, another task
+    /// sees the fence and hands over.
     async fn step_aside(&self, odd: &Odd) {
         tracing::error!(
             member = %self.cluster.own_id(), index = %odd.index, own = text(&odd.own),
@@ -107,11 +105,7 @@ impl Comparison {
         );
         self.availability.fence().raise();
         self.availability.set_ready(false);
-        self.cluster.raft.stand_down();
-        // Leadership is handed over at the same time as the note is written: otherwise a disk that hangs would keep it
-        // here, while the others wait.
-        let (noted, ()) = tokio::join!(self.note(odd.majority.clone()), self.cluster.resign());
-        let Some(noted) = noted else { return };
+        let Some(noted) = self.note(odd.majority.clone()).await else { return };
         match noted {
             Ok(noted) if noted.rebuilds <= STATE_REBUILDS_MAX => {
                 tracing::warn!(attempt = noted.rebuilds, "the state is fetched from the majority");

@@ -10,6 +10,8 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::peer::identity::OTHER_CLUSTER;
+use crate::peer::pool::Standing;
 use crate::raft::Leadership;
 
 /// Time between two rounds of questions for versions. A member that starts tells its version without being asked.
@@ -18,10 +20,26 @@ const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two checks for a new leader.
 const LEADER_POLL: Duration = Duration::from_millis(200);
 
-/// Keeps the versions of the other members up to date.
+/// Keeps the versions of the other members up to date, and logs if they turn out to belong to another cluster.
 pub(super) async fn follow_versions(cluster: Cluster) {
+    let mut was_outside = false;
     loop {
         cluster.ask_versions().await;
+        let members = cluster.raft.peer_urls();
+        let foreign = members.iter();
+        let foreign =
+            foreign.filter(|(id, _)| cluster.peers.standing_with(**id) == Standing::Foreign);
+        let foreign: Vec<String> = foreign.map(|(_, urls)| urls.join(",")).collect();
+        // Start scripts delete the data after this error, so a stray member that leaves a quorum must not cause it.
+        let is_outside = !foreign.is_empty() && 2 * foreign.len() >= members.len();
+        if is_outside && !was_outside {
+            tracing::warn!(
+                error = OTHER_CLUSTER,
+                urls = foreign.join(" "),
+                "the members at these peer URLs belong to another cluster, so this member has no quorum"
+            );
+        }
+        was_outside = is_outside;
         tokio::time::sleep(VERSIONS_INTERVAL).await;
     }
 }
@@ -53,7 +71,12 @@ pub(super) async fn tell_silence(cluster: Cluster) {
         let now = silent_members(&cluster);
         for member in now.difference(&silent) {
             let name = cluster.name_of(*member);
-            let reason = cluster.peers.why(*member).await;
+            // A member with a sick disk responds to everything but entries.
+            let trouble = cluster.handovers.situation().trouble(*member);
+            let reason = match trouble.filter(|trouble| trouble.is_sickness()) {
+                Some(cause) => cause.name().to_owned(),
+                None => cluster.peers.why(*member).await,
+            };
             tracing::warn!(%member, name, reason, "this member does not respond");
         }
         if cluster.leads() {

@@ -9,48 +9,44 @@ use super::supervisor::Done;
 use crate::cluster::Cluster;
 use crate::peer::pool::CallError;
 
-/// Most founders refuse this member; one of them gave this reason.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "{0}; --initial-cluster and --initial-cluster-token must be the same on all founding members; to join a cluster \
-     that runs already, add this member with `kvctl member add` and start it with --initial-cluster-state=existing"
-)]
-pub(super) struct Refused(String);
-
-/// Checks until the first entry is applied. If most founders refuse this member, its flags are wrong, and it stops.
-pub(super) async fn explain(
-    cluster: Cluster,
-    founders: BTreeMap<MemberId, Vec<String>>,
-) -> Result<Done, Refused> {
+/// Checks until the first entry is applied. A founder that the others refuse keeps waiting, because they may be the
+/// members of an old cluster that is being replaced host by host.
+pub(super) async fn explain(cluster: Cluster, founders: BTreeMap<MemberId, Vec<String>>) -> Done {
     let limit = cluster.raft.round_timeout();
-    let mut is_told = false;
+    let mut told_refusals = None;
     loop {
         tokio::time::sleep(limit).await;
         if cluster.view().at().index > Index(0) {
-            return Ok(Done);
+            return Done;
         }
         let others = founders.iter().filter(|(id, _)| **id != cluster.own_id());
-        let greetings = others.map(|(id, urls)| cluster.peers.greet(*id, urls, limit));
+        let greetings = others
+            .map(async |(id, urls)| (urls.join(","), cluster.peers.greet(*id, urls, limit).await));
         let mut refusals = Vec::new();
         let mut silent = Vec::new();
-        for answer in join_all(greetings).await {
+        for (urls, answer) in join_all(greetings).await {
             match answer {
                 Ok(_) => {}
-                Err(CallError::Refused(reason)) => refusals.push(reason),
-                Err(error) => silent.push(error.to_string()),
+                Err(CallError::Refused(reason)) => refusals.push(format!("{urls}: {reason}")),
+                Err(error) => silent.push(format!("{urls}: {error}")),
             }
-        }
-        if 2 * refusals.len() > founders.len() {
-            return Err(Refused(refusals.swap_remove(0)));
         }
         // All founders may be there and still be choosing a leader: on a busy machine that takes longer than one
         // timeout.
         let is_short = 2 * (founders.len() - silent.len() - refusals.len()) <= founders.len();
-        if is_short && !is_told {
-            is_told = true;
+        if !is_short || told_refusals.replace(refusals.len()) == Some(refusals.len()) {
+            continue;
+        }
+        let (refusals, silent) = (refusals.join("; "), silent.join("; "));
+        if refusals.is_empty() {
+            tracing::warn!(silent, "the new cluster waits for a quorum of its founding members");
+        } else {
             tracing::warn!(
-                silent = silent.len(), reasons = ?silent, refusals = ?refusals,
-                "the new cluster waits for a quorum of its founding members"
+                refusals,
+                silent,
+                "the new cluster waits for a quorum of its founding members: some run with another \
+                 --initial-cluster-token or --initial-cluster; unless they are about to be replaced, correct these \
+                 flags, or join them with `kvctl member add` and --initial-cluster-state=existing"
             );
         }
     }

@@ -1,17 +1,21 @@
 //! The background tasks of a member. This file starts all of them, each with the handles that it uses.
 
 mod alarms;
-mod avoidance;
 mod checkpoints;
 mod compactor;
 mod comparison;
 mod contact;
+mod dictionaries;
 mod founding;
+mod health;
+mod leadership;
 mod new_voters;
 mod quota;
 mod ready;
 mod reclaim;
 mod removal;
+mod reports;
+mod scrub;
 mod succession;
 mod supervisor;
 mod token_key;
@@ -27,9 +31,12 @@ use tokio::sync::{mpsc, watch};
 
 use self::checkpoints::Purge;
 use self::comparison::Comparison;
+use self::health::Checkup;
+use self::leadership::Steward;
 use self::ready::Readiness;
 use self::reclaim::Reclaim;
 use self::removal::Removal;
+use self::scrub::Scrub;
 pub(crate) use self::supervisor::Tasks;
 use self::supervisor::{Done, Until};
 use crate::apply::Applier;
@@ -107,10 +114,16 @@ impl Tasks {
             self.upkeep("founding", founding::explain(cluster(), config.founders.clone()));
         }
         self.upkeep("readiness", Readiness::new(handles, requests).run());
+        self.upkeep("health", Checkup::new(cluster(), handles.health.clone()).run());
         self.upkeep("cluster version", ready::set_cluster_version(cluster(), writer()));
 
         self.upkeep("checkpoints", checkpoints::make_regularly(handles.applier.clone()));
         self.upkeep("log purge", Purge::new(handles).run(inputs.checkpoints));
+        let compression = || requests.compression.clone();
+        self.upkeep("scrub", Scrub::new(handles, compression(), inputs.aside.clone()).run());
+        self.upkeep("new dictionaries", dictionaries::add(cluster(), writer(), compression()));
+        let (is_on, poll) = (config.limits.compresses, config.limits.compression_poll);
+        self.upkeep("old dictionaries", dictionaries::remove(cluster(), writer(), is_on, poll));
         let reclaim = Reclaim::new(handles, inputs.aside, inputs.turns);
         self.upkeep("defragmentation", reclaim.run(inputs.defragments));
         if let Some(keep) = config.auto_compaction {
@@ -130,10 +143,8 @@ impl Tasks {
         self.upkeep("versions", contact::follow_versions(cluster()));
         let fence = handles.availability.fence().clone();
         self.upkeep("succession", succession::follow(cluster(), fence, heartbeat));
-        if config.avoids_leadership {
-            let avoid = avoidance::avoid_leadership(cluster(), availability(), heartbeat);
-            self.upkeep("avoiding leadership", avoid);
-        }
+        self.upkeep("reports", reports::exchange(cluster()));
+        self.upkeep("handover", Steward::new(cluster(), handles.health.clone()).run());
         self.upkeep("new voters", new_voters::promote(cluster(), Arc::clone(&handles.changes)));
         self.upkeep("removal", Removal::new(handles).run());
         self.upkeep("presence", removal::keep_presence(cluster(), availability()));

@@ -49,6 +49,7 @@ impl Readiness {
     pub(super) async fn run(self) -> Done {
         self.recovered().await;
         self.publish().await;
+        self.availability.note_first_state();
         while self.cluster.leader().is_none() {
             tokio::time::sleep(RETRY).await;
         }
@@ -71,7 +72,7 @@ impl Readiness {
             match tokio::time::timeout(self.cluster.raft.round_timeout(), self.reader.barrier())
                 .await
             {
-                Ok(Ok(_view)) => return,
+                Ok(Ok(_view)) => return self.availability.note_first_state(),
                 Ok(Err(_)) | Err(_) if self.cluster.leader().is_none() => return,
                 // There is a leader, but it is slow or far ahead.
                 Ok(Err(_)) => tokio::time::sleep(RETRY).await,

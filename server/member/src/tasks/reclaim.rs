@@ -19,7 +19,7 @@ use kvd_storage::space::Level;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::apply::Applier;
+use crate::apply::{Applier, Repack};
 use crate::fence::Fence;
 use crate::handles::Handles;
 use crate::limits::{
@@ -32,7 +32,7 @@ use crate::stores::turns::{Turn, Turns};
 use crate::stores::{Renewed, Stores};
 use crate::threads::ReaderPool;
 
-/// Size of a state in bytes: the space it takes on disk, and its live data.
+/// Size of a state in bytes: the space it takes on disk, and its live data after compression.
 #[derive(Clone, Copy, Debug)]
 struct Size {
     taken: u64,
@@ -103,7 +103,7 @@ impl Reclaim {
                 Some(asker) = asked.recv() => vec![asker],
                 () = tokio::time::sleep(RECLAIM_LOOK) => Vec::new(),
             };
-            let before = self.size();
+            let before = self.size().await;
             if before.taken > HISTORY_BYTES {
                 self.uncache_history().await;
             }
@@ -118,7 +118,7 @@ impl Reclaim {
             askers.extend(std::iter::from_fn(|| asked.try_recv().ok()));
             let began = Instant::now();
             let done = self.pack_and_renew().await;
-            let after = self.size();
+            let after = self.size().await;
             match &done {
                 Ok(()) => {
                     last = Some(after);
@@ -162,7 +162,7 @@ impl Reclaim {
             let Some(sparse) = sparse else { break };
             after = Some(Sparse::last(&sparse));
             // Larger steps than a checkpoint would delay writes.
-            if self.applier.merge(generation, sparse).await? {
+            if self.applier.repack(generation, Repack::Sparse(sparse)).await? {
                 self.checkpoints.of_now(&self.applier).await?;
             }
             tokio::time::sleep(began.elapsed()).await;
@@ -175,8 +175,10 @@ impl Reclaim {
     async fn renew(&self, turn: Turn) -> Result<(), ReclaimError> {
         let level_before = *self.space.borrow();
         let spare = if level_before == Level::Plenty { RECLAIM_SPARE_BYTES } else { 0 };
-        let alive = self.applier.published().view().live_bytes();
-        let mut renewal = match self.stores.renew(alive + alive / 2 + spare, turn) {
+        let alive = self.applier.published().view().stored_bytes();
+        let stores = Arc::clone(&self.stores);
+        let begun = self.aside.run(move || stores.renew(alive + alive / 2 + spare, turn)).await;
+        let mut renewal = match begun.ok_or(ReclaimError::Stopping)? {
             Err(StoreError::NoSpace) => return Err(ReclaimError::NoSpace),
             other => other.map_err(fatal)?,
         };
@@ -218,13 +220,15 @@ impl Reclaim {
         }
     }
 
-    fn size(&self) -> Size {
-        let taken = self.stores.live().size_bytes().unwrap_or(0);
-        Size { taken, alive: self.applier.published().view().live_bytes() }
+    async fn size(&self) -> Size {
+        let stores = Arc::clone(&self.stores);
+        let taken = self.readers.run(move || stores.live().size_bytes().ok()).await;
+        let taken = taken.flatten().unwrap_or(0);
+        Size { taken, alive: self.applier.published().view().stored_bytes() }
     }
 }
 
-fn fatal(error: impl std::error::Error + Send + Sync + 'static) -> ReclaimError {
+pub(super) fn fatal(error: impl std::error::Error + Send + Sync + 'static) -> ReclaimError {
     ReclaimError::Fatal(Arc::new(error))
 }
 

@@ -17,6 +17,7 @@ use crate::availability::{Availability, PULSE, Presence};
 use crate::cluster::Cluster;
 use crate::handles::Handles;
 use crate::limits::GREETING;
+use crate::peer::line::PERMANENTLY_REMOVED;
 use crate::threads::ReaderPool;
 
 /// Members with their peer URLs.
@@ -49,7 +50,10 @@ impl Removal {
     /// there may be no other member left to report it.
     pub(super) async fn run(self) -> Done {
         self.until_removed().await;
-        tracing::warn!(member = %self.cluster.own_id(), "this member was removed from the cluster and stops");
+        tracing::warn!(
+            member = %self.cluster.own_id(), error = PERMANENTLY_REMOVED,
+            "this member was removed from the cluster and stops"
+        );
         self.cluster.peers.note_removed();
         let note = move || self.markers.write(&Marker::Removed(true));
         if let Some(Err(error)) = self.readers.write(note).await {
@@ -61,7 +65,7 @@ impl Removal {
 
     /// A member that misses its leader asks the others for the reason: at once, then once per election timeout.
     async fn until_removed(&self) {
-        let Cluster { raft, peers, published } = &self.cluster;
+        let Cluster { raft, peers, published, .. } = &self.cluster;
         let mut asked: Option<Instant> = None;
         loop {
             tokio::select! {
@@ -95,7 +99,8 @@ pub(super) async fn keep_presence(cluster: Cluster, availability: Arc<Availabili
     let _recording = Recording(presence);
     loop {
         sleep(PULSE).await;
-        if !presence.is_certain() {
+        // A removed member records no more times, and may wait long for its disk before it ends.
+        if !presence.is_certain() && !cluster.peers.is_removed() {
             tracing::warn!(
                 "this process was paused; asking the other members whether this one was removed"
             );

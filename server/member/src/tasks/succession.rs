@@ -8,10 +8,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvd_core::ids::MemberId;
+use kvd_core::mutants::{Mutant, active};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::fence::Fence;
+use crate::handover::Reason;
 use crate::raft::{ConsensusError, Leadership};
 
 /// Replaces leaders whose process ended. A silent leader is checked repeatedly: the system closes a process's sockets
@@ -39,7 +41,8 @@ async fn succeed(
     gone: Leadership,
     turn: Duration,
 ) -> Result<(), ConsensusError> {
-    let until = Instant::now() + cluster.raft.round_timeout();
+    let begun = Instant::now();
+    let until = begun + cluster.raft.round_timeout();
     let mut heirs: BTreeSet<MemberId> =
         cluster.view().membership().1.voters.iter().flatten().copied().collect();
     heirs.remove(&gone.leader);
@@ -53,10 +56,22 @@ async fn succeed(
             if cluster.raft.term() > gone.term {
                 return Ok(());
             }
-            if *heir == cluster.own_id() && !fence.is_raised() {
+            if *heir == cluster.own_id()
+                && !fence.is_raised()
+                && !holds_back(cluster, gone.leader, begun.elapsed())
+            {
                 cluster.raft.stand().await?;
             }
         }
     }
     Ok(())
+}
+
+/// Whether this member leaves its turn to a healthier voter. It does so only at first, because it may be the only one
+/// with the last entries.
+fn holds_back(cluster: &Cluster, gone: MemberId, waited: Duration) -> bool {
+    let mut situation = cluster.handovers.situation();
+    situation.present.remove(&gone);
+    let trouble = situation.trouble(situation.own).filter(|_| !active(Mutant::SickStandsFirst));
+    trouble.is_some_and(|it| it == Reason::DiskStalled || waited < situation.election / 5)
 }

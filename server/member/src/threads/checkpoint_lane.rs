@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use kvd_core::checkpoint::{Checkpoint, CheckpointStore, Meta};
@@ -12,6 +12,8 @@ use kvd_storage::log::RaftLog;
 use tokio::sync::mpsc;
 
 use crate::fatal::FatalSignal;
+use crate::health::disk::{DiskWatch, Stopwatch};
+use crate::threads::log_lane::SyncDelay;
 use crate::threads::{BEHIND, Threads, give_way};
 
 /// How often a simulated checkpointer checks whether it can go on.
@@ -41,6 +43,7 @@ pub(crate) struct CheckpointLane {
 
 struct SharedLane {
     threads: Threads,
+    delay: SyncDelay,
     durable_log: DurableLog,
     room: Room,
     /// Checkpoints that became durable, with the generation of their state.
@@ -49,6 +52,10 @@ struct SharedLane {
     present: Mutex<Option<Present>>,
     /// The number of states so far, which is the next one's generation.
     generations: Arc<AtomicU64>,
+    /// Runs while a checkpoint cannot go on.
+    stuck: OnceLock<Stopwatch>,
+    /// Runs while a simulated device delays a step.
+    probe: OnceLock<Stopwatch>,
 }
 
 struct Present {
@@ -60,14 +67,32 @@ struct Present {
 impl CheckpointLane {
     pub(crate) fn new(
         threads: Threads,
+        delay: SyncDelay,
         durable_log: DurableLog,
         room: Room,
         durable: mpsc::Sender<(u64, Meta)>,
         fatal: FatalSignal,
     ) -> Self {
         let (present, generations) = (Mutex::new(None), Arc::default());
-        let inner = SharedLane { threads, durable_log, room, durable, fatal, present, generations };
+        let inner = SharedLane {
+            threads,
+            delay,
+            durable_log,
+            room,
+            durable,
+            fatal,
+            present,
+            generations,
+            stuck: OnceLock::new(),
+            probe: OnceLock::new(),
+        };
         Self { inner: Arc::new(inner) }
+    }
+
+    /// Records here how long checkpoints cannot go on. Call it before the first [`Self::replace`].
+    pub(crate) fn record_waits(&self, watch: &DiskWatch) {
+        self.inner.stuck.get_or_init(|| watch.checkpoint.clone());
+        self.inner.probe.get_or_init(|| watch.state_probe.clone());
     }
 
     /// Lets checkpoints go on as soon as the log is durable up to them.
@@ -102,7 +127,9 @@ impl CheckpointLane {
                 })?;
             }
             Threads::Simulated => {
-                tokio::spawn(step_regularly(checkpointer, Arc::clone(&wake)));
+                let delay = Arc::clone(&self.inner.delay);
+                let probe = self.inner.probe.get().cloned().unwrap_or_default();
+                tokio::spawn(step_regularly(checkpointer, Arc::clone(&wake), delay, probe));
             }
         }
         let present = Present { generation, checkpoints, wake };
@@ -130,11 +157,15 @@ impl CheckpointLane {
         let generations = Arc::clone(&self.inner.generations);
         // A checkpoint is tried again after every sync of the log, but this is logged only once.
         let is_told = AtomicBool::new(false);
+        let stuck = self.inner.stuck.get().cloned().unwrap_or_default();
+        // The checkpoint of an earlier state is given up.
+        stuck.stop();
         Gates {
             durable: Box::new(move || log()),
             room: Box::new(move |bytes| room(bytes)),
             report: Box::new(move |report| match report {
                 Report::Durable(meta) => {
+                    stuck.stop();
                     if is_told.swap(false, Ordering::Relaxed) {
                         tracing::info!("there is free space for checkpoints again");
                     }
@@ -143,6 +174,7 @@ impl CheckpointLane {
                     }
                 }
                 Report::NoSpace => {
+                    stuck.start();
                     if !is_told.swap(true, Ordering::Relaxed) {
                         tracing::warn!("no free space for a checkpoint; retrying until there is");
                     }
@@ -157,8 +189,20 @@ impl CheckpointLane {
     }
 }
 
-async fn step_regularly(mut checkpointer: Checkpointer, wake: Arc<Wake>) {
+/// The device's delay also stands for the probe of the data directory, which has a thread in production.
+async fn step_regularly(
+    mut checkpointer: Checkpointer,
+    wake: Arc<Wake>,
+    delay: SyncDelay,
+    probe: Stopwatch,
+) {
     while !wake.is_closed() && checkpointer.step() != Step::Stopped {
+        let takes = delay();
+        if !takes.is_zero() {
+            probe.start();
+            tokio::time::sleep(takes).await;
+            probe.stop();
+        }
         tokio::time::sleep(LOOK).await;
     }
 }

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kvd_storage::fs::Disk;
-use kvd_storage::log::{self, Flusher, LogError, Options, RaftLog, Step};
+use kvd_storage::log::{self, Activity, Flusher, LogError, Options, RaftLog, Step};
 
 use crate::fatal::FatalSignal;
+use crate::health::Health;
+use crate::limits::PROBE_INTERVAL;
 use crate::threads::Threads;
 
 /// How long a simulated flusher waits for work before it does its idle work.
@@ -59,38 +61,54 @@ pub(crate) fn open_for_tests() -> (RaftLog, Flusher) {
     RaftLog::open(Arc::new(kvd_storage::fs::SimDisk::new()), Path::new("wal"), options).unwrap()
 }
 
-/// Starts the flusher; `fatal` is told why it stopped.
+/// Starts the flusher. `health` follows its steps, and `fatal` is told why it stopped.
 pub(crate) fn start(
     threads: Threads,
     log: &RaftLog,
-    flusher: Flusher,
+    mut flusher: Flusher,
     delay: SyncDelay,
+    health: &Health,
     fatal: FatalSignal,
 ) -> std::io::Result<()> {
+    let observer = health.clone();
+    flusher.observe(Box::new(move |activity| observer.disk_watch().note_log(activity)));
     match threads {
         Threads::Os => {
             log::spawn(flusher, move |error| fatal.raise(error))?;
         }
         Threads::Simulated => {
-            tokio::spawn(flush_as_task(log.clone(), flusher, delay, fatal));
+            tokio::spawn(flush_as_task(log.clone(), flusher, delay, health.clone(), fatal));
         }
     }
     Ok(())
 }
 
 /// Does a step whenever something is queued. The device's delay passes before the step, so that entries that arrive
-/// meanwhile are written with it, as in production, and a crash meanwhile loses them.
-async fn flush_as_task(log: RaftLog, mut flusher: Flusher, delay: SyncDelay, fatal: FatalSignal) {
+/// meanwhile are written with it, as in production, and a crash meanwhile loses them. In an idle step, the delay is the
+/// probe of the device.
+async fn flush_as_task(
+    log: RaftLog,
+    mut flusher: Flusher,
+    delay: SyncDelay,
+    health: Health,
+    fatal: FatalSignal,
+) {
+    let watch = health.disk_watch();
     let queued = Arc::new(tokio::sync::Notify::new());
     let waker = Arc::clone(&queued);
     log.set_waker(Box::new(move || waker.notify_one()));
     loop {
-        tokio::time::sleep(delay()).await;
+        let (is_probe, takes) = (watch.since_sync() >= PROBE_INTERVAL, delay());
+        watch.note_log(Activity::Begins);
+        tokio::time::sleep(takes).await;
         let idle = match flusher.step() {
             Ok(Step::Worked) => false,
             Ok(Step::Idle) => true,
             Err(error) => return fatal.raise(error),
         };
+        if idle && is_probe {
+            watch.note_sync(takes);
+        }
         if idle
             && tokio::time::timeout(IDLE, queued.notified()).await.is_err()
             && let Err(error) = flusher.step_after_idle()

@@ -1,9 +1,11 @@
 //! Where blocking work runs: on named OS threads in production, on the only thread of the simulator there.
 //!
-//! Only this file knows the difference, so that the simulator runs the same code.
+//! Only this module knows the difference, so that the simulator runs the same code.
 
 pub mod checkpoint_lane;
 pub mod log_lane;
+pub(crate) mod probe;
+mod readers;
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,14 +13,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Instant;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-/// Threads that do blocking reads, so that the async threads never wait for the disk. More would only queue at the
-/// disk.
-const READERS: usize = 2;
-
-/// How many blocking reads may wait for a reader; beyond that, callers wait to queue theirs.
-const READS_QUEUED_MAX: usize = 256;
+pub use self::readers::ReaderPool;
 
 /// The lowest priority, for work that nothing waits for. With a tenth of the normal share of a processor, such work
 /// made puts nine times slower while room was given back (p99); with this priority, twice at most.
@@ -170,119 +167,11 @@ impl Wake for Unpark {
     }
 }
 
-/// Runs blocking reads off the async threads.
-#[derive(Clone)]
-pub struct ReaderPool {
-    queue: Option<mpsc::Sender<Job>>,
-}
-
-type Job = Box<dyn FnOnce() + Send>;
-
-impl ReaderPool {
-    /// Starts the readers. In the simulator, a read runs in its caller's task, after other tasks had a turn.
-    pub fn start(threads: Threads) -> io::Result<Self> {
-        Self::of(threads, "reader", READERS, false)
-    }
-
-    /// Starts one reader for work that nothing waits for: it gives way to every other thread.
-    pub fn start_aside(threads: Threads) -> io::Result<Self> {
-        Self::of(threads, "aside", 1, true)
-    }
-
-    fn of(threads: Threads, name: &str, count: usize, gives_way: bool) -> io::Result<Self> {
-        if threads == Threads::Simulated {
-            return Ok(Self { queue: None });
-        }
-        let (queue, jobs) = mpsc::channel::<Job>(READS_QUEUED_MAX);
-        let jobs = Arc::new(Mutex::new(jobs));
-        for reader in 0..count {
-            let jobs = Arc::clone(&jobs);
-            std::thread::Builder::new().name(format!("{name}-{reader}")).spawn(move || {
-                if gives_way {
-                    give_way(ASIDE);
-                }
-                loop {
-                    // The lock is held while waiting: one reader waits for the queue, the other for the lock.
-                    let job = jobs.lock().ok().and_then(|mut jobs| jobs.blocking_recv());
-                    match job {
-                        Some(job) => job(),
-                        None => return,
-                    }
-                }
-            })?;
-        }
-        Ok(Self { queue: Some(queue) })
-    }
-
-    /// Runs a blocking read, unless its caller has gone by the time it is its turn. Returns `None` only while the
-    /// process ends.
-    pub async fn run<T: Send + 'static>(
-        &self,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        let Some(queue) = &self.queue else {
-            // Other tasks go on meanwhile, as they would during a real read.
-            tokio::task::yield_now().await;
-            return Some(read());
-        };
-        let (sender, receiver) = oneshot::channel();
-        let job: Job = Box::new(move || {
-            if !sender.is_closed() {
-                // The caller may have gone meanwhile, so the answer may be unwanted.
-                let _unwanted = sender.send(read());
-            }
-        });
-        queue.send(job).await.ok()?;
-        receiver.await.ok()
-    }
-
-    /// Like [`Self::run`], but a write that the next start needs happens even if its caller is cancelled.
-    pub(crate) async fn write<T: Send + 'static>(
-        &self,
-        write: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        let pool = self.clone();
-        tokio::spawn(async move { pool.run(write).await }).await.ok()?
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
-    use futures_util::FutureExt as _;
-
     use super::*;
-
-    #[tokio::test]
-    async fn a_write_outlives_its_caller() {
-        let readers = ReaderPool::of(Threads::Os, "test", 1, false).unwrap();
-        let (end, until_end) = std::sync::mpsc::channel::<()>();
-        let mut long = Box::pin(readers.run(move || until_end.recv()));
-        assert!((&mut long).now_or_never().is_none());
-        let (written, is_written) = oneshot::channel();
-        assert!(readers.write(move || written.send(())).now_or_never().is_none());
-        drop(end);
-        is_written.await.unwrap();
-    }
-
-    #[tokio::test]
-    async fn what_nobody_waits_for_any_more_is_not_begun() {
-        let readers = ReaderPool::of(Threads::Os, "test", 1, false).unwrap();
-        let (end, until_end) = std::sync::mpsc::channel::<()>();
-        let mut long = Box::pin(readers.run(move || until_end.recv()));
-        assert!((&mut long).now_or_never().is_none());
-        let begun = Arc::new(AtomicBool::new(false));
-        let begins = Arc::clone(&begun);
-        let mut unwanted = Box::pin(readers.run(move || begins.store(true, Ordering::Relaxed)));
-        assert!((&mut unwanted).now_or_never().is_none());
-        drop(unwanted);
-        drop(end);
-        long.await.unwrap().unwrap_err();
-        readers.run(|| ()).await.unwrap();
-        assert!(!begun.load(Ordering::Relaxed));
-    }
 
     #[test]
     fn an_item_ends_a_rest() {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kvd_net::Client;
 
 use crate::budget::{Budget, Share};
+use crate::fair::Flow;
 
 /// Events in the wire format of `WatchResponse.events`, encoded once for all watchers of them.
 #[derive(Debug)]
@@ -35,7 +36,7 @@ impl Batch {
     /// Waits for the batch's share, however long that takes: a watch is never refused its events.
     pub(super) async fn cover(&self, budget: &Budget) {
         while self.share.get().is_none() {
-            if let Ok(share) = budget.take(self.bytes as u64).await {
+            if let Ok(share) = budget.take(Flow::OWN, self.bytes as u64).await {
                 self.share.get_or_init(|| share);
             }
         }

@@ -21,9 +21,10 @@ use super::classes::{ClassKey, Classes};
 use super::lagging::Lagging;
 use super::outbox::{Message, Outbox};
 use super::request::{Create, Interest, WatchId};
-use crate::User;
 use crate::budget::Budget;
+use crate::fair::{Flow, Kind};
 use crate::limits::WATCHERS_PER_STREAM_MAX;
+use crate::{Caller, User};
 
 pub(crate) use self::deliver::{Delivering, Delivery};
 
@@ -81,6 +82,8 @@ struct Watcher {
     stream: StreamKey,
     id: WatchId,
     class: ClassKey,
+    /// The flow in which it takes its turns to read history.
+    flow: Flow,
     /// The start that the client asked for. No progress is reported before the watch has reached it.
     start: Option<Revision>,
     /// The next revision that the watcher needs; no event below it is delivered.
@@ -215,7 +218,7 @@ impl Hub {
 
     /// Creates a watch, or answers why it cannot be created. Every request gets exactly one answer, in order, because
     /// clients match answers to requests by nothing else.
-    pub(crate) fn create(&mut self, stream: StreamKey, user: &User, create: Create) {
+    pub(crate) fn create(&mut self, stream: StreamKey, caller: &Caller, create: Create) {
         let Some(target) = self.streams.get(&stream) else { return };
         let reason = if create.interest.range.is_empty() {
             "mvcc: watcher range is empty"
@@ -224,7 +227,7 @@ impl Hub {
         } else if target.watchers.len() >= WATCHERS_PER_STREAM_MAX {
             TOO_MANY
         } else {
-            return self.register(stream, user, create);
+            return self.register(stream, caller, create);
         };
         self.refuse(stream, reason);
     }
@@ -236,7 +239,7 @@ impl Hub {
         }
     }
 
-    fn register(&mut self, stream: StreamKey, user: &User, create: Create) {
+    fn register(&mut self, stream: StreamKey, caller: &Caller, create: Create) {
         let key = WatcherKey(self.next_key());
         let Some(target) = self.streams.get_mut(&stream) else { return };
         let id = create.id.unwrap_or_else(|| {
@@ -247,15 +250,17 @@ impl Hub {
             WatchId(target.next_id - 1)
         });
         target.watchers.insert(id, key);
-        target.user = user.clone();
+        target.user = caller.user.clone();
         target.bytes += create.interest.bytes();
         target.outbox.answer(Message::Created { id, revision: self.revision });
         let late = i64::from(active(Mutant::EventLostOnResume));
         let next = create.start.map_or(self.revision.next(), |start| Revision(start.0 + late));
         let has_room = target.outbox.has_room();
+        let flow = caller.flow().of_kind(Kind::of(create.interest.range.start()));
         let watcher = Watcher {
             stream,
             id,
+            flow,
             class: self.classes.join(&create.interest),
             start: create.start,
             next,
@@ -268,7 +273,7 @@ impl Hub {
         if next > self.revision {
             self.go_live(key);
         } else {
-            self.lagging.put(key, next, has_room);
+            self.lagging.put(key, flow, next, has_room);
         }
     }
 
@@ -376,6 +381,6 @@ impl Hub {
         watcher.next = watcher.next.max(from);
         let has_room =
             self.streams.get(&watcher.stream).is_some_and(|stream| stream.outbox.has_room());
-        self.lagging.put(key, watcher.next, has_room);
+        self.lagging.put(key, watcher.flow, watcher.next, has_room);
     }
 }

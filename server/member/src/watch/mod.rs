@@ -100,6 +100,11 @@ impl Watches {
         self.hub().counts()
     }
 
+    /// The number of events in the queues of all streams.
+    pub(crate) fn pending_events(&self) -> usize {
+        self.waiting.events()
+    }
+
     /// Waits until the hub has handled every revision that can be read on this member. A watch that is created after
     /// that misses no event, and gets none from before its creation.
     async fn up_to_date(&self) {
@@ -155,7 +160,7 @@ impl Watches {
             let delivered = loop {
                 let delivered = self.hub().deliver(&mut delivering, start..end);
                 match delivered {
-                    Delivery::Sent(responses) => break responses,
+                    Delivery::Sent(events) => break events,
                     Delivery::LookUp(unknown) => {
                         self.look_up(&mut delivering, &before, unknown).await?
                     }
@@ -253,7 +258,7 @@ impl Watches {
         let mut hub = self.hub();
         let view = self.judged_view(&mut hub);
         for one in found {
-            hub.deliver_scanned(one, current);
+            hub.deliver_scanned(one, current, &self.meters.events);
         }
         let near = hub.nearly_there();
         if near.is_empty() {
@@ -263,7 +268,7 @@ impl Watches {
         match catch_up::scan(&view, near, self.manner(Access::Memory)) {
             Ok(found) => {
                 for one in found {
-                    hub.deliver_scanned(one, view.revision());
+                    hub.deliver_scanned(one, view.revision(), &self.meters.events);
                 }
             }
             // The events are no longer in memory, so the watchers get another turn that reads from disk.

@@ -85,15 +85,39 @@ impl Message {
             _ => MESSAGE_OVERHEAD,
         }
     }
+
+    fn events(&self) -> usize {
+        match self {
+            Self::Events { batch, .. } => batch.events.len(),
+            _ => 0,
+        }
+    }
 }
 
-/// Counts the bytes that wait in all streams of a member.
+/// Counts the bytes and events that wait in all streams of a member.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting(AtomicUsize);
+pub(crate) struct Waiting {
+    bytes: AtomicUsize,
+    events: AtomicUsize,
+}
 
 impl Waiting {
     pub(crate) fn bytes(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn events(&self) -> usize {
+        self.events.load(Ordering::Relaxed)
+    }
+
+    fn add(&self, message: &Message) {
+        self.bytes.fetch_add(message.bytes(), Ordering::Relaxed);
+        self.events.fetch_add(message.events(), Ordering::Relaxed);
+    }
+
+    fn remove(&self, message: &Message) {
+        self.bytes.fetch_sub(message.bytes(), Ordering::Relaxed);
+        self.events.fetch_sub(message.events(), Ordering::Relaxed);
     }
 }
 
@@ -200,7 +224,7 @@ impl Outbox {
             return Poll::Pending;
         };
         queue.bytes -= message.bytes();
-        self.waiting.0.fetch_sub(message.bytes(), Ordering::Relaxed);
+        self.waiting.remove(&message);
         if message.is_answer() {
             queue.answers = queue.answers.saturating_sub(1);
             self.room.notify_one();
@@ -212,7 +236,7 @@ impl Outbox {
 
     fn fits(&self, queue: &Queue, bytes: usize) -> bool {
         let own = queue.bytes + bytes;
-        let all = self.waiting.0.load(Ordering::Relaxed) + bytes;
+        let all = self.waiting.bytes() + bytes;
         let within = own <= WATCH_STREAM_BYTES_MAX
             && (own <= WATCH_STREAM_BYTES_MIN || all <= WATCH_BYTES_MAX);
         within || queue.messages.is_empty()
@@ -220,7 +244,7 @@ impl Outbox {
 
     fn push(&self, mut queue: MutexGuard<'_, Queue>, message: Message) {
         queue.bytes += message.bytes();
-        self.waiting.0.fetch_add(message.bytes(), Ordering::Relaxed);
+        self.waiting.add(&message);
         queue.messages.push_back(message);
         wake(queue);
     }
@@ -232,8 +256,7 @@ impl Outbox {
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        let bytes = self.lock().bytes;
-        self.waiting.0.fetch_sub(bytes, Ordering::Relaxed);
+        self.lock().messages.iter().for_each(|message| self.waiting.remove(message));
     }
 }
 

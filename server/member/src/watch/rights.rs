@@ -36,7 +36,7 @@ impl Watches {
                 audit::refused(caller, &needs, &error.to_string());
                 hub.refuse(stream, reason(error));
             }
-            None => hub.create(stream, &caller.user, create),
+            None => hub.create(stream, caller, create),
         }
     }
 

@@ -5,6 +5,9 @@
 //!
 //! etcd's client for Go sends a ping with almost every request, to measure the connection. If its acknowledgement were
 //! sent at once, each request would cost two packets, and the client would wake up twice. So it waits for the answer.
+//!
+//! A poll moves a limited number of bytes. The library would go on as long as the socket lets it, and other connections
+//! would wait for thousands of requests or megabytes of answers.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -14,7 +17,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use crate::listen::limits::{LINGER_DEADLINE, PING_PATIENCE};
+use crate::listen::limits::{LINGER_DEADLINE, PING_PATIENCE, TURN_READ_BYTES, TURN_WRITE_BYTES};
 
 /// Size of an HTTP/2 data frame with its header, unless the client allows larger ones.
 const FRAME_BYTES: usize = (16 << 10) + 9;
@@ -44,6 +47,8 @@ struct Buffered<T> {
     written: usize,
     /// Number of bytes that were read in this poll.
     read: usize,
+    /// Number of bytes that the connection handed over in this poll.
+    handed: usize,
 }
 
 /// Runs a connection over `io`. `serve` creates its future from the buffered side.
@@ -56,7 +61,7 @@ where
     T: AsyncRead + AsyncWrite + Unpin,
     F: Future,
 {
-    let buffered = Buffered { io, waiting: Vec::new(), written: 0, read: 0 };
+    let buffered = Buffered { io, waiting: Vec::new(), written: 0, read: 0, handed: 0 };
     let shared = Arc::new(Mutex::new(buffered));
     let mut connection = pin!(serve(Gathered(Arc::clone(&shared))));
     let mut patience = pin!(tokio::time::sleep(PING_PATIENCE));
@@ -65,6 +70,7 @@ where
         let ended = connection.as_mut().poll(context);
         let mut buffered = lock(&shared);
         let read = std::mem::take(&mut buffered.read);
+        buffered.handed = 0;
         if ended.is_pending() && buffered.only_acknowledges_ping() {
             if !holding_back && read > WITHOUT_REQUEST_BYTES {
                 patience.as_mut().reset(Instant::now() + PING_PATIENCE);
@@ -83,6 +89,12 @@ where
     let closed = std::future::poll_fn(|context| lock(&shared).read_to_end(context));
     let _closed_or_not = tokio::time::timeout(LINGER_DEADLINE, closed).await;
     ended
+}
+
+/// Has the connection polled again after the runtime has looked at the other sockets.
+fn next_turn<T>(context: &mut Context<'_>) -> Poll<T> {
+    let _pending = pin!(tokio::task::yield_now()).poll(context);
+    Poll::Pending
 }
 
 /// Only the connection's own task takes this lock, so it never waits.
@@ -138,10 +150,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut buffered = lock(&self.0);
+        if buffered.handed >= TURN_WRITE_BYTES {
+            return next_turn(context);
+        }
         let bytes = slices.iter().map(|slice| slice.len()).sum();
         if buffered.waiting.len() + bytes > GATHERED_MAX {
             ready!(buffered.write_out(context))?;
         }
+        buffered.handed += bytes;
         if bytes > GATHERED_MAX {
             return Pin::new(&mut buffered.io).poll_write_vectored(context, slices);
         }
@@ -179,6 +195,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut buffered = lock(&self.0);
+        if buffered.read >= TURN_READ_BYTES {
+            return next_turn(context);
+        }
         let before = into.filled().len();
         let read = Pin::new(&mut buffered.io).poll_read(context, into);
         buffered.read += into.filled().len() - before;
@@ -190,6 +209,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
 mod tests {
     use std::time::Duration;
 
+    use futures_util::FutureExt as _;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::sleep;
 
@@ -224,6 +244,24 @@ mod tests {
         let (length, after) = first_packet(300, Duration::from_secs(1)).await;
         assert_eq!(length, PING_BYTES);
         assert!((PING_PATIENCE..PING_PATIENCE * 2).contains(&after), "{after:?}");
+    }
+
+    #[tokio::test]
+    async fn a_busy_connection_lets_other_tasks_run_and_loses_nothing() {
+        let sent = vec![7; 8 * TURN_WRITE_BYTES];
+        let (mut client, server) = tokio::io::duplex(sent.len());
+        client.write_all(&sent).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut echo = Box::pin(gathering(server, async |io| {
+            let (mut from, mut to) = tokio::io::split(io);
+            tokio::io::copy(&mut from, &mut to).await.unwrap();
+        }));
+        let mut echoed = vec![0; sent.len()];
+        assert!((&mut echo).now_or_never().is_none());
+        assert!(client.read(&mut echoed).await.unwrap() <= TURN_READ_BYTES);
+        echo.await;
+        let mut rest = Vec::new();
+        assert_eq!(client.read_to_end(&mut rest).await.ok(), Some(sent.len() - TURN_READ_BYTES));
     }
 
     /// It asks whether the server lives.

@@ -1,5 +1,5 @@
 //! Decides at the beginning of a connection whether it may go on: encrypted ports accept only TLS from clients whose
-//! certificates are valid, other ports accept only connections without TLS.
+//! certificates are valid, other ports accept only connections without TLS. A port may be both.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use super::limits::{HANDSHAKE_DEADLINE, LINGER_DEADLINE};
 use super::origin;
 use super::refusals::Refusals;
 use crate::Client;
+use crate::encryption::warn_of;
 use crate::transport::{BoxFuture, BoxIo};
 
 /// The ports of one kind.
@@ -47,12 +48,15 @@ pub type Screen =
 #[derive(Clone)]
 pub struct Guard {
     tls: Option<Arc<Acceptor>>,
+    /// Whether an encrypted port also serves connections without TLS.
+    pub(super) takes_plain: bool,
     /// Whether a client's certificate must be valid for the address that the client connects from.
     checks_origin: bool,
     /// Decides whether a certificate is a member's, if only members may connect.
     pub(super) members: Option<Screen>,
     handshakes: Arc<Handshakes>,
     refusals: Arc<Refusals>,
+    meters: TlsMeters,
 }
 
 /// A connection that is ready for its first request.
@@ -72,8 +76,8 @@ impl Guard {
         meters: TlsMeters,
     ) -> Self {
         let handshakes = Arc::new(Handshakes::new(connections_max()));
-        let refusals = Arc::new(Refusals::new(endpoint, meters));
-        Self { tls, checks_origin, members: None, handshakes, refusals }
+        let refusals = Arc::new(Refusals::new(endpoint, meters.clone()));
+        Self { tls, takes_plain: false, checks_origin, members: None, handshakes, refusals, meters }
     }
 
     /// The guard of the port with this URL; `None` if the URL asks for encryption and there is none.
@@ -94,7 +98,13 @@ impl Guard {
         let address = from.map(|from| from.ip());
         let admitted = match &self.tls {
             None => Ok(self.admit_plain(io, from, permit).await.map(|begun| (begun, None))),
-            Some(tls) => self.admit_encrypted(tls, io, address, permit).await,
+            Some(tls) if self.takes_plain => match Begun::read(io, Some(permit)).await? {
+                begun if begun.speech() == Speech::Tls => {
+                    self.admit_encrypted(tls, Box::new(begun), address, None).await
+                }
+                begun => Ok(Some((begun, None))),
+            },
+            Some(tls) => self.admit_encrypted(tls, io, address, Some(permit)).await,
         };
         let Refused { refusal, io } = match admitted {
             Ok(admitted) => {
@@ -148,7 +158,7 @@ impl Guard {
         tls: &Acceptor,
         io: BoxIo,
         from: Option<IpAddr>,
-        permit: OwnedSemaphorePermit,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Option<(Begun, Option<Certificate>)>, Refused> {
         let Some(mut turn) = self.handshakes.begin(from) else {
             let text = "too many clients have begun a handshake and not finished it";
@@ -168,6 +178,7 @@ impl Guard {
             Refusal::new(Cause::TimedOut, text)
         })??;
         let Some(accepted) = accepted else { return Ok(None) };
+        accepted.warnings.iter().for_each(|warning| warn_of(warning, &self.meters));
         let checked = match (&accepted.client, from) {
             (Some(certificate), Some(from)) if self.checks_origin => {
                 origin::check(certificate, from).await
@@ -213,9 +224,9 @@ impl From<Refusal> for Refused {
 async fn shake_hands(
     tls: &Acceptor,
     io: BoxIo,
-    permit: OwnedSemaphorePermit,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Option<Accepted<Begun>>, Refused> {
-    let Some(begun) = Begun::read(io, Some(permit)).await else { return Ok(None) };
+    let Some(begun) = Begun::read(io, permit).await else { return Ok(None) };
     if begun.speech() != Speech::Tls {
         let text =
             "the client does not speak TLS, which this port needs: use https instead of http there";

@@ -33,6 +33,12 @@ pub(crate) const PEER_STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// of admitted requests from arriving, and wait for these in vain.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
 
+/// Bytes that an HTTP/2 connection reads before the others have their turn.
+pub(crate) const TURN_READ_BYTES: usize = 64 << 10;
+
+/// The same for the bytes that it writes.
+pub(crate) const TURN_WRITE_BYTES: usize = 512 << 10;
+
 /// Pause after a failed accept, so that a process without descriptors does not spin.
 pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 

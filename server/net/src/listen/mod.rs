@@ -139,6 +139,26 @@ impl Port {
         Ok(Self { listener, guard, threads: ConnectionThreads::default() })
     }
 
+    /// Opens the sockets for a list of URLs. An address that is listed with and without encryption serves both.
+    pub async fn bind_all(
+        net: &dyn Net,
+        urls: &[Url],
+        guard: &Guard,
+    ) -> Result<Vec<Self>, BindError> {
+        let has_twin = |url: &Url| {
+            let is_twin =
+                |other: &Url| (other.bound_host(), other.port) == (url.bound_host(), url.port);
+            urls.iter().any(|other| is_twin(other) && other.is_encrypted() != url.is_encrypted())
+        };
+        let mut ports = Vec::new();
+        for url in urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)) {
+            let mut port = Self::bind(net, url, guard).await?;
+            port.guard.takes_plain = has_twin(url);
+            ports.push(port);
+        }
+        Ok(ports)
+    }
+
     /// Serves only the certificates that pass this screen.
     pub fn only_for(mut self, members: Screen) -> Self {
         self.guard.members = Some(members);

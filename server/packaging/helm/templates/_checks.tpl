@@ -36,6 +36,7 @@
 {{- end -}}
 {{- end -}}
 {{- include "kvd.check-growth" . -}}
+{{- include "kvd.check-quorum" . -}}
 {{- end -}}
 
 {{/* Templates write each value with `toJson`, so that no text becomes a number or another key. `toYaml | nindent` is not
@@ -59,6 +60,33 @@ second cluster. `lookup` finds nothing in `helm template` and `helm lint`, so th
 {{- if and $running (eq .Values.config.initialClusterState "new") -}}
 {{- if gt (int .Values.deployment.replicaCount) (int $running.spec.replicas) -}}
 {{- fail (printf "the cluster has %d members already: to add more, set config.initialClusterState to \"existing\"" (int $running.spec.replicas)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A rollout begins with the last pod, whether or not the others are ready. This refuses an upgrade whose first restart
+would cost the quorum. If the last pod is down itself, as after a wrong flag, its restart costs nothing. Fewer than three
+members lose the quorum in every restart. rollout.yaml guards the later restarts. */}}
+{{- define "kvd.check-quorum" -}}
+{{- $name := include "kvd.name" . -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $restarts := ne (dig "metadata" "annotations" "checksum/pod" "" $running) (include "kvd.member-checksum" .) -}}
+{{- $count := int (min .Values.deployment.replicaCount (dig "spec" "replicas" 0 $running)) -}}
+{{- if and $restarts (ge $count 3) (not .Values.deployment.upgradeWhileDown) -}}
+{{- $down := list -}}
+{{- range $at := until $count -}}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $at) -}}
+{{- $ready := false -}}
+{{- range dig "status" "conditions" list $pod -}}
+{{- $ready = or $ready (and (eq .type "Ready") (eq .status "True")) -}}
+{{- end -}}
+{{- if or (not $ready) (dig "metadata" "deletionTimestamp" "" $pod) -}}
+{{- $down = append $down (printf "%s-%d" $name $at) -}}
+{{- end -}}
+{{- end -}}
+{{- $last := printf "%s-%d" $name (sub $count 1) -}}
+{{- if and (not (has $last $down)) (ge (len $down) (div (sub $count 1) 2)) -}}
+{{- fail (printf "this upgrade would restart %s and lose the quorum, because these members are not ready: %s. Try again when they are, or see \"Upgrades\" in the chart's README.md" $last (join ", " $down)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -12,11 +12,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, crypto};
 use kvd_config::JwtConfig;
 use kvd_tls::p521::{TokenSigner, TokenVerifier};
+use pkcs8::der::asn1::OctetStringRef;
+use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
 use ring::signature::{Ed25519KeyPair, KeyPair as _, RsaKeyPair};
 use sec1::der::Encode as _;
-use sec1::pkcs8::{
-    AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfo, SubjectPublicKeyInfoRef,
-};
 use sec1::{EcPrivateKey, LineEnding, pem};
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -180,7 +179,9 @@ impl Keys {
             let key =
                 EcPrivateKey { private_key: &secret, parameters: None, public_key: Some(&point) };
             let algorithm = AlgorithmIdentifierRef { oid: EC, parameters: Some((&curve).into()) };
-            PrivateKeyInfo::new(algorithm, &key.to_der().ok()?).to_der().ok()
+            PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(&key.to_der().ok()?).ok()?)
+                .to_der()
+                .ok()
         };
         let signs = secret.and_then(pkcs8).map(|der| EncodingKey::from_ec_der(&der));
         Ok(Self::Library { method, checks: DecodingKey::from_ec_der(&point), signs })
@@ -234,8 +235,8 @@ fn unwrapped(
     algorithm: ObjectIdentifier,
     curve: Option<ObjectIdentifier>,
 ) -> Option<&[u8]> {
-    let Ok(info) = PrivateKeyInfo::try_from(der) else { return Some(der) };
-    (info.algorithm.oids().ok()? == (algorithm, curve)).then_some(info.private_key)
+    let Ok(info) = PrivateKeyInfoRef::try_from(der) else { return Some(der) };
+    (info.algorithm.oids().ok()? == (algorithm, curve)).then_some(info.private_key.as_bytes())
 }
 
 fn ec_key(der: &[u8], curve: ObjectIdentifier) -> Option<EcPrivateKey<'_>> {

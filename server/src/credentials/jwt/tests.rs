@@ -2,7 +2,7 @@
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use kvd_tls::issue::{Issued, Order, self_signed};
-use sec1::pkcs8::PrivateKeyInfo;
+use pkcs8::PrivateKeyInfoRef;
 use sec1::{LineEnding, pem};
 
 use super::*;
@@ -47,7 +47,7 @@ fn an_empty_secret_is_refused() {
 fn either_key_is_enough() {
     let Issued { certificate, key } = pair();
     let pkcs8 = pem::decode_vec(key.as_bytes()).unwrap().1;
-    let sec1 = PrivateKeyInfo::try_from(pkcs8.as_slice()).unwrap().private_key;
+    let sec1 = PrivateKeyInfoRef::try_from(pkcs8.as_slice()).unwrap().private_key.as_bytes();
     let sec1 = pem::encode_string("EC PRIVATE KEY", LineEnding::CRLF, sec1).unwrap();
     let checker = tokens("ES256", None, Some(&certificate)).unwrap();
     assert_eq!(checker.issue("anna", 3), None);

@@ -10,6 +10,7 @@ use http::request::Parts;
 use http_body_util::BodyExt;
 use kvd_core::outcome::Rejection;
 use kvd_member::budget::Share;
+use kvd_member::fair::Flow;
 use kvd_net::Client;
 use kvd_net::listen::limits::STREAM_WINDOW_BYTES;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
@@ -72,7 +73,8 @@ impl Requests {
             let rest = self.body.size_hint().upper().and_then(|rest| usize::try_from(rest).ok());
             let whole = rest.map_or(bytes_max, |rest| length.saturating_add(rest).min(bytes_max));
             let (budgets, bytes) = (&self.intake.budgets, whole as u64);
-            let admitted = budgets.receive(bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
+            let flow = Flow::of(None, self.client.as_deref());
+            let admitted = budgets.receive(flow, bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
             self.share = admitted.await.map_err(status::unavailable)?;
             self.share.wait_for(self.client.as_deref());
             self.buffer.reserve(whole - self.buffer.len());

@@ -3,7 +3,6 @@
 //! ```text
 //!   member/          etcd's files; then kvd's
 //!     ADOPTION       this member's vote; then the decision
-//!     snap           a file where etcd needs a directory: an etcd that is started by mistake would delete kvd's log
 //!   adopting/member  the new member, until it has moved to member/
 //!   member.etcd      etcd's files afterwards, as they were
 //! ```
@@ -35,9 +34,6 @@ use super::agreement::Decision;
 use crate::run::random_number;
 
 const MEMBER: &str = "member";
-
-const FENCE: &str =
-    "This is a data directory of kvd. To go back to etcd, replace `member` by `member.etcd`.\n";
 
 /// The cluster that a member has joined.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -116,7 +112,6 @@ impl Directory {
         };
         let new = DataDir::open_or_create(Arc::new(RealDisk::new(&root)), &root, Some(identity))?;
         new.markers().write(&Marker::Founding(false))?;
-        fs::write(root.join("member/snap"), FENCE)?;
         Ok(new)
     }
 

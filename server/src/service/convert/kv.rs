@@ -61,6 +61,7 @@ pub(crate) fn put(request: pb::PutRequest) -> Result<Put, Rejection> {
         prev_kv: request.prev_kv,
         ignore_value: request.ignore_value,
         ignore_lease: request.ignore_lease,
+        compressed: None,
     })
 }
 

@@ -6,8 +6,9 @@ use kvd_config::{ETCD_VERSION, STORAGE_VERSION};
 use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::MemberId;
 use kvd_core::view::KvHash;
+use kvd_member::error::Unavailable;
 use kvd_member::node::Status;
-use kvd_proto::etcdserverpb as pb;
+use kvd_proto::{etcdserverpb as pb, unready};
 
 use super::header;
 
@@ -95,7 +96,7 @@ pub(crate) fn hash_kv_response(hash: &KvHash) -> pb::HashKvResponse {
     }
 }
 
-/// The missing leader and the alarms. Alarms are in protobuf's text form, as etcd 3.6 writes it, with a blank at the
+/// The missing leader, the alarms, and why the member is not ready. Alarms are in protobuf's text form, as etcd 3.6 writes it, with a blank at the
 /// end.
 fn errors(status: &Status, alarms: &BTreeSet<(MemberId, AlarmKind)>) -> Vec<String> {
     let leaderless = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
@@ -106,7 +107,10 @@ fn errors(status: &Status, alarms: &BTreeSet<(MemberId, AlarmKind)>) -> Vec<Stri
             id => format!("memberID:{id} alarm:{name} "),
         }
     });
-    leaderless.into_iter().chain(alarms).collect()
+    // Without a leader, the first line says why the state is missing.
+    let is_news = |cause: &Unavailable| *cause != Unavailable::NoStateYet || leaderless.is_none();
+    let unready = status.hindrance.filter(is_news).map(|it| format!("{}{it}", unready::PREFIX));
+    leaderless.into_iter().chain(alarms).chain(unready).collect()
 }
 
 fn signed(bytes: u64) -> i64 {
@@ -138,6 +142,8 @@ mod tests {
             is_quota_nearly_used: false,
             is_disk_nearly_full: false,
             ready: true,
+            hindrance: None,
+            disk_stalled: std::time::Duration::ZERO,
             leader_changes: 0,
             proposals_pending: 0,
             proposals_failed: 0,
@@ -148,6 +154,7 @@ mod tests {
             keys: 0,
             cluster_version: None,
             watches: kvd_member::watch::Counts::default(),
+            pending_events: 0,
             requests: kvd_core::sessions::RequestCounts::default(),
             downgrade: None,
             state_differs: std::collections::BTreeMap::new(),

@@ -121,6 +121,11 @@ impl Recipes {
         }
     }
 
+    /// Returns the error for a lasting call, once this member is sick.
+    pub(super) async fn given_up(&self) -> Status {
+        status::unavailable(Unavailable::Sick(self.node.door().gives_up().await))
+    }
+
     /// Deletes one key.
     pub(super) async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };

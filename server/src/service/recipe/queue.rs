@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::{Recipes, created_at, first_created, found, key, last_created, op, prefix, revision};
-use crate::grpc::status::plain;
+use crate::grpc::status::{is_too_many_requests, plain};
 
 /// A caller's key in the queue.
 pub(crate) struct QueuedKey {
@@ -80,9 +80,18 @@ impl Recipes {
         };
         match waited {
             Ok(header) => Ok(QueuedKey { header, ..queued }),
+            // The caller goes on at another member with the same key. A late deletion would take the lock from it.
+            Err(status) if self.node.sickness().is_some() => Err(status),
             Err(status) => {
                 // A key that existed before belongs to an earlier call.
-                let delete = || self.delete_created(queued.key.clone(), queued.created);
+                let delete = || async {
+                    let deleted = self.delete_created(queued.key.clone(), queued.created).await;
+                    // A rate limit must only delay this, because the key would block all callers behind it.
+                    deleted.map_err(|status| match is_too_many_requests(&status) {
+                        true => Status::unavailable(status.message()),
+                        false => status,
+                    })
+                };
                 if is_new && let Err(error) = self.in_time(delete).await {
                     tracing::debug!(%error, "a queued key stays until its lease expires");
                 }

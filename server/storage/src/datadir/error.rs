@@ -107,14 +107,17 @@ pub enum DataDirError {
         /// The folder of the log.
         log: PathBuf,
     },
-    /// The log is not in the data directory, and no `--wal-dir` names another folder.
+    /// The folder shows no trace of a log, and the log may be elsewhere.
     #[error(
-        "{}/member/wal, the log, is missing; if it was moved, name its directory with --wal-dir; if it is lost, restore \
-         a snapshot, or remove the member and add it anew", root.display()
+        "{}, the log, is missing; mount its volume, or name its directory with --wal-dir; if it is lost for good, copy \
+         {}/member/FORMAT into that directory, and the member repairs its log from the others; without others, restore a \
+         snapshot", log.display(), root.display()
     )]
     LogMissing {
         /// The data directory.
         root: PathBuf,
+        /// The folder of the log.
+        log: PathBuf,
     },
     /// The log must be moved to the new folder first.
     #[error(

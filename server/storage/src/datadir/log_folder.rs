@@ -6,13 +6,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kvd_core::ids::Index;
+
 use super::error::io_error;
 use super::files::{read_text, replace_text};
 use super::texts::{format_text, parse_format};
-use super::{DataDir, DataDirError, WAL};
+use super::{DataDir, DataDirError, MEMBER, Marker, WAL};
 
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
+
+/// Begins the name of a folder with the segments of a log that was set aside.
+const ASIDE: &str = "broken-";
 
 /// Whether a file in the folder belongs to a log.
 pub(super) fn is_of_log(name: &str) -> bool {
@@ -27,6 +32,15 @@ pub enum FoundLog {
     Own(Box<dyn Send + Sync>),
     /// The folder does not exist, contains another member's log, or is used by another process.
     NotOurs,
+}
+
+/// Why a member's own folder has no log that could be opened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LogFlaw {
+    /// The segments are gone.
+    Missing,
+    /// A file is damaged in this way.
+    Damaged(String),
 }
 
 /// The log's folder, locked by this process.
@@ -83,6 +97,83 @@ impl DataDir {
         Ok(())
     }
 
+    /// Like [`DataDir::keep_log_in`], for a member that starts. If the member has served, the folder must have its log.
+    /// A log counts as lost only in a folder that is known to be the right one, because a forgotten `--wal-dir` and an
+    /// unmounted volume look the same, and must be refused.
+    pub fn resume_log_in(
+        &mut self,
+        folder: Option<&Path>,
+    ) -> Result<Option<LogFlaw>, DataDirError> {
+        let markers = self.markers().read()?;
+        let path = folder.unwrap_or(Path::new(WAL));
+        let is_inside = folder.is_none() && !self.disk.is_elsewhere(path);
+        let is_missing = !markers.founding && self.segments_in(path)?.unwrap_or(0) == 0;
+        if is_missing && !self.names_in(path)?.unwrap_or_default().contains(&FORMAT.to_owned()) {
+            // Nothing is created, so the operator can still move a log here.
+            if is_inside && markers.log_inside {
+                return Ok(Some(LogFlaw::Missing));
+            }
+            self.ensure_log_is_in(folder)?;
+            return Err(self.log_missing(path));
+        }
+        match self.keep_log_in(folder) {
+            // Outside of the data directory, the folder may be another member's.
+            Err(DataDirError::Corrupt { what, .. }) if folder.is_none() => {
+                return Ok(Some(LogFlaw::Damaged(format!("the log is damaged: its {what}"))));
+            }
+            kept => kept?,
+        }
+        if is_inside != markers.log_inside {
+            match self.markers().write(&Marker::LogInside(is_inside)) {
+                // A member must start even on a full device.
+                Err(DataDirError::Io { error, .. })
+                    if error.kind() == io::ErrorKind::StorageFull => {}
+                other => other?,
+            }
+        }
+        Ok(is_missing.then_some(LogFlaw::Missing))
+    }
+
+    /// Moves the segments of a log into a folder beside them, which is named after an index, and leaves the log's folder
+    /// ready for a new log. Returns their new place, if there are any. Deletes the log that was set aside before, so
+    /// that repairs do not fill the device. If this is interrupted, it can be repeated.
+    pub fn set_log_aside(
+        &mut self,
+        folder: Option<&Path>,
+        index: Index,
+    ) -> Result<Option<PathBuf>, DataDirError> {
+        self.resume_log_in(folder)?;
+        let lock = self.log.take();
+        let folder = folder.unwrap_or(Path::new(WAL));
+        let shown = self.root.join(folder);
+        let at = |error| io_error(&shown, error);
+        if let (None, Some(identity)) = (&lock, self.identity) {
+            // The folder or its FORMAT was lost with the log.
+            self.disk.create_dir_all(folder).map_err(at)?;
+            self.disk.sync_dir(Path::new(MEMBER)).map_err(at)?;
+            let text = format_text(&identity, self.format);
+            replace_text(&*self.disk, &shown, &folder.join(FORMAT), &text)?;
+        }
+        let own = format!("{ASIDE}{index}");
+        let (aside, names) = (folder.join(&own), self.disk.list(folder).map_err(at)?);
+        // The oldest goes first, so an interruption never leaves a valid log without its end, which an older release
+        // would open.
+        for name in names.iter().filter(|name| name.ends_with(".seg")) {
+            self.disk.create_dir_all(&aside).map_err(at)?;
+            self.disk.sync_dir(folder).map_err(at)?;
+            self.disk.rename(&folder.join(name), &aside.join(name)).map_err(at)?;
+            self.disk.sync_dir(&aside).map_err(at)?;
+        }
+        self.disk.sync_dir(folder).map_err(at)?;
+        if self.names_in(&aside)?.is_none() {
+            return Ok(None);
+        }
+        for name in names.iter().filter(|name| name.starts_with(ASIDE) && **name != own) {
+            self.disk.remove_dir_all(&folder.join(name)).map_err(at)?;
+        }
+        Ok(Some(shown.join(own)))
+    }
+
     /// Checks whether this member's log is in a folder.
     pub fn find_log(&self, folder: &Path) -> Result<FoundLog, DataDirError> {
         match self.segments_in(folder)? {
@@ -103,7 +194,7 @@ impl DataDir {
         let own = self.segments_in(Path::new(WAL))?;
         match folder {
             // The log's folder was made durable before FORMAT, so it must exist.
-            None if own.is_none() => Err(DataDirError::LogMissing { root: self.root.clone() }),
+            None if own.is_none() => Err(self.log_missing(Path::new(WAL))),
             Some(folder) if own.unwrap_or(0) > 0 && self.segments_in(folder)?.unwrap_or(0) == 0 => {
                 let (root, log) = (self.root.clone(), folder.to_owned());
                 Err(DataDirError::LogNotMoved { root, log })
@@ -112,10 +203,20 @@ impl DataDir {
         }
     }
 
+    fn log_missing(&self, folder: &Path) -> DataDirError {
+        DataDirError::LogMissing { root: self.root.clone(), log: self.root.join(folder) }
+    }
+
     /// The number of log segments in a folder; `None` if the folder does not exist.
     fn segments_in(&self, folder: &Path) -> Result<Option<usize>, DataDirError> {
+        let names = self.names_in(folder)?;
+        Ok(names.map(|names| names.iter().filter(|name| name.ends_with(".seg")).count()))
+    }
+
+    /// The names in a folder; `None` if the folder does not exist.
+    fn names_in(&self, folder: &Path) -> Result<Option<Vec<String>>, DataDirError> {
         match self.disk.list(folder) {
-            Ok(names) => Ok(Some(names.iter().filter(|name| name.ends_with(".seg")).count())),
+            Ok(names) => Ok(Some(names)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(io_error(&self.root.join(folder), error)),
         }
@@ -131,7 +232,7 @@ mod tests {
     use super::super::Identity;
     use super::super::tests::IDENTITY;
     use super::*;
-    use crate::fs::{Disk as _, OpenMode, SimDisk};
+    use crate::fs::{Disk as _, OpenMode, Operation, SimDisk};
 
     /// A member's data directory on its own disk; all members reach the same log folders.
     fn member(logs: &SimDisk, identity: Identity) -> DataDir {
@@ -217,6 +318,74 @@ mod tests {
         dir.keep_log_in(Some(outside)).unwrap();
         drop(dir);
         assert_eq!(open().identity(), Some(other));
+    }
+
+    fn reopen(disk: &SimDisk) -> DataDir {
+        DataDir::open_or_create(Arc::new(disk.clone()), Path::new("data"), Some(IDENTITY)).unwrap()
+    }
+
+    /// The disk of a member that has served with its log in this folder.
+    fn served(folder: Option<&Path>) -> SimDisk {
+        let disk = SimDisk::new();
+        let mut dir = reopen(&disk);
+        assert_eq!(dir.resume_log_in(folder).unwrap(), None);
+        segment(&disk, dir.wal());
+        dir.markers().write(&Marker::Founding(false)).unwrap();
+        for folder in [dir.wal(), Path::new(MEMBER), Path::new("")] {
+            disk.sync_dir(folder).unwrap();
+        }
+        disk
+    }
+
+    #[test]
+    fn a_log_is_lost_only_where_it_is_known_to_belong() {
+        let (inside, outside) = (Path::new(WAL), Path::new("log"));
+        let resume = |disk: &SimDisk, folder| reopen(disk).resume_log_in(folder);
+        let is_refused = |disk: &SimDisk, folder| {
+            matches!(resume(disk, folder), Err(DataDirError::LogMissing { .. }))
+        };
+
+        let disk = served(Some(outside));
+        assert!(is_refused(&disk, None), "the flag was forgotten");
+        assert!(is_refused(&disk, Some(Path::new("typo"))), "the flag is wrong");
+        disk.rename(outside, Path::new("unmounted")).unwrap();
+        disk.create_dir_all(outside).unwrap();
+        for _ in 0..2 {
+            assert!(is_refused(&disk, Some(outside)), "the volume is not mounted");
+        }
+        disk.rename(Path::new("unmounted/FORMAT"), &outside.join(FORMAT)).unwrap();
+        assert_eq!(resume(&disk, Some(outside)).unwrap(), Some(LogFlaw::Missing));
+
+        let disk = served(None);
+        disk.rename(inside, outside).unwrap();
+        assert_eq!(resume(&disk, None).unwrap(), Some(LogFlaw::Missing));
+        assert_eq!(resume(&disk, Some(outside)).unwrap(), None);
+        assert!(is_refused(&disk, None), "the flag was forgotten after the move");
+
+        let disk = served(None);
+        replace_text(&disk, inside, &inside.join(FORMAT), "rotten").unwrap();
+        assert!(matches!(resume(&disk, None), Ok(Some(LogFlaw::Damaged(_)))));
+        reopen(&disk).set_log_aside(None, Index(9)).unwrap();
+        assert_eq!(resume(&disk, None).unwrap(), Some(LogFlaw::Missing));
+    }
+
+    #[test]
+    fn a_log_is_set_aside_whole_whenever_the_power_fails() {
+        let names = ["0000000000000001.seg", "0000000000000002.seg"];
+        for seed in 0..8 {
+            let disk = served(None);
+            disk.open(&Path::new(WAL).join(names[1]), OpenMode::Create).unwrap();
+            disk.create_dir_all(Path::new("member/wal/broken-3")).unwrap();
+            disk.fail(&[Operation::Rename], names[seed % 2], 1, io::ErrorKind::Other);
+            reopen(&disk).set_log_aside(None, Index(9)).unwrap_err();
+            let disk = disk.crash(seed as u64);
+            for _ in 0..2 {
+                let kept = reopen(&disk).set_log_aside(None, Index(9)).unwrap();
+                assert_eq!(kept.unwrap(), Path::new("data/member/wal/broken-9"));
+                assert_eq!(disk.list(Path::new("member/wal/broken-9")).unwrap(), names);
+                assert_eq!(disk.list(Path::new(WAL)).unwrap(), [FORMAT, "broken-9"]);
+            }
+        }
     }
 
     fn open_log(dir: &DataDir, folder: &Path) -> &'static str {

@@ -11,7 +11,7 @@ use kvd_core::ids::{Index, LogId, MemberId, Term};
 use super::error::io_error;
 use super::files::{read_text, remove_file, replace_text};
 use super::texts::Flaw;
-use super::{BESIDE, DataDirError, MEMBER};
+use super::{BESIDE, DataDirError, MEMBER, snap};
 use crate::fs::{Disk, OpenMode};
 
 pub(super) const AWAITED: &str = "AWAITED";
@@ -20,6 +20,8 @@ const ADOPTION: &str = "ADOPTION";
 const DIVERGED: &str = "DIVERGED";
 const FORCED: &str = "FORCED";
 const FOUNDING: &str = "FOUNDING";
+const LOG_INSIDE: &str = "LOG_INSIDE";
+const REPAIR: &str = "REPAIR";
 
 /// The directory that has etcd's files after a takeover.
 pub const ETCD_BACKUP: &str = "member.etcd";
@@ -46,6 +48,11 @@ pub struct Markers {
     pub awaited_error: Option<String>,
     /// DIVERGED: whether the live state differs from the majority's.
     pub divergence: Divergence,
+    /// LOG_INSIDE: at the last start, the log was in the data directory and on its device. So if it is gone, no flag was
+    /// forgotten, and no volume is unmounted.
+    pub log_inside: bool,
+    /// REPAIR: the member has lost its log, and the others have gone on without it.
+    pub repair: Option<Repair>,
     /// ADOPTION: the member began with etcd's data.
     pub adoption: Option<Adoption>,
     /// The files of an etcd that were not taken over yet.
@@ -54,7 +61,7 @@ pub struct Markers {
     pub restoring: bool,
 }
 
-/// The new content of one marker file. `false`, and the default [`Divergence`], remove the file.
+/// The new content of one marker file. `false`, `None` and the default [`Divergence`] remove the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Marker {
     /// See [`Markers::founding`].
@@ -67,6 +74,10 @@ pub enum Marker {
     Awaited(LogId),
     /// See [`Markers::divergence`].
     Diverged(Divergence),
+    /// See [`Markers::log_inside`].
+    LogInside(bool),
+    /// See [`Markers::repair`].
+    Repair(Option<Repair>),
     /// See [`Markers::adoption`].
     Adoption(Adoption),
 }
@@ -87,6 +98,15 @@ impl Divergence {
     pub fn is_diverged(&self) -> bool {
         !self.fetch_from.is_empty()
     }
+}
+
+/// The progress of the repair of a lost log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Repair {
+    /// An entry that was committed without this member, after its loss. The member needs a state that has it.
+    pub entry: LogId,
+    /// Whether the files of the lost log were moved away, so that the log's folder has the new one.
+    pub is_set_aside: bool,
 }
 
 /// The stage of a takeover of etcd's data, with JSON that is not interpreted here.
@@ -138,6 +158,8 @@ impl MarkerFiles {
             awaited_error: awaited.as_ref().err().map(ToString::to_string),
             awaited: awaited.unwrap_or_default().unwrap_or_default(),
             divergence: self.parse(&names, DIVERGED, parse_divergence)?.unwrap_or_default(),
+            log_inside: has(LOG_INSIDE),
+            repair: self.parse(&names, REPAIR, parse_repair)?,
             adoption: self.parse(&names, ADOPTION, parse_adoption)?,
             etcd: self.etcd_files()?,
             restoring: self.disk.list(Path::new(BESIDE)).is_ok(),
@@ -147,20 +169,24 @@ impl MarkerFiles {
     /// Writes or removes one marker, atomically and durably.
     pub fn write(&self, marker: &Marker) -> Result<(), DataDirError> {
         match marker {
-            // This need not be durable: a start that finds the marker also checks the log.
-            Marker::Founding(false) => remove_file(&*self.disk, &self.root, &path(FOUNDING)),
-            Marker::Founding(true) => self.set(FOUNDING, true),
+            // Every start removes it, and need not wait for a sync if it is gone.
+            Marker::Founding(false) if !self.read()?.founding => Ok(()),
+            Marker::Founding(exists) => self.set(FOUNDING, *exists),
             Marker::Forced(exists) => self.set(FORCED, *exists),
             Marker::Removed(exists) => self.set(REMOVED, *exists),
             Marker::Awaited(entry) => self.replace(AWAITED, awaited_text(*entry)),
             Marker::Diverged(none) if *none == Divergence::default() => self.set(DIVERGED, false),
             Marker::Diverged(divergence) => self.replace(DIVERGED, divergence_text(divergence)),
+            Marker::LogInside(exists) => self.set(LOG_INSIDE, *exists),
+            Marker::Repair(None) => self.set(REPAIR, false),
+            Marker::Repair(Some(repair)) => self.replace(REPAIR, repair_text(*repair)),
             Marker::Adoption(adoption) => self.replace(ADOPTION, adoption_text(adoption)),
         }
     }
 
     fn etcd_files(&self) -> Result<Option<EtcdFiles>, DataDirError> {
-        let snap = self.list("member/snap")?.unwrap_or_default();
+        let snap = snap::of_etcd(&*self.disk).map_err(|error| io_error(&self.root, error))?;
+        let snap = snap.unwrap_or_default();
         if snap.iter().any(|name| name == "db") {
             let is_first =
                 |name: &String| name.starts_with("0000000000000001-") && name.ends_with(".snap");
@@ -232,6 +258,15 @@ fn parse_awaited(text: &str) -> Option<LogId> {
     })
 }
 
+fn repair_text(repair: Repair) -> String {
+    format!("aside {}\n{}", repair.is_set_aside, awaited_text(repair.entry))
+}
+
+fn parse_repair(text: &str) -> Option<Repair> {
+    let (is_set_aside, entry) = text.strip_prefix("aside ")?.split_once('\n')?;
+    Some(Repair { entry: parse_awaited(entry)?, is_set_aside: is_set_aside.parse().ok()? })
+}
+
 fn divergence_text(divergence: &Divergence) -> String {
     let from: String = divergence.fetch_from.iter().map(|id| format!("from {id}\n")).collect();
     format!("rebuilds {}\n{from}", divergence.rebuilds)
@@ -295,6 +330,8 @@ mod tests {
             with_crc(divergence_text(&noted)),
             "rebuilds 3\nfrom 1a\nfrom 2\ncrc 1da141f4\n"
         );
+        let repair = Repair { entry: ENTRY, is_set_aside: true };
+        assert_eq!(repair_text(repair), "aside true\nterm 7\nleader 1a\nindex 90\n");
         let voted = Adoption::Voted(r#"{"a":1}"#.to_owned());
         assert_eq!(adoption_text(&voted), "{\"Voted\":{\"a\":1}}\n");
     }
@@ -302,7 +339,7 @@ mod tests {
     #[test]
     fn a_damaged_marker_is_refused() {
         let unparsable = with_crc("rebuilds x\n".to_owned());
-        for name in [AWAITED, DIVERGED, ADOPTION] {
+        for name in [AWAITED, DIVERGED, REPAIR, ADOPTION] {
             for text in ["", "term 7\n", "rebuilds 3\n", &unparsable] {
                 let disk = new_member();
                 replace_text(&disk, Path::new("data"), &path(name), text).unwrap();
@@ -337,6 +374,10 @@ mod tests {
         {
             let divergence = Divergence { fetch_from, rebuilds };
             check(Marker::Diverged(divergence.clone()), Markers { divergence, ..new.clone() });
+        }
+        for is_set_aside in [Some(false), Some(true), None] {
+            let repair = is_set_aside.map(|is_set_aside| Repair { entry: ENTRY, is_set_aside });
+            check(Marker::Repair(repair), Markers { repair, ..new.clone() });
         }
         let awaits = Markers { awaited: ENTRY, ..new };
         check(Marker::Awaited(ENTRY), awaits.clone());

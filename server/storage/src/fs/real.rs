@@ -6,7 +6,7 @@
 
 use std::fs::{DirBuilder, File, OpenOptions, remove_dir_all, remove_file, rename};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -59,6 +59,13 @@ impl Disk for RealDisk {
         let flags = ioctl_getflags(&folder)?;
         // Only btrfs has this flag; some file systems refuse the call.
         Ok(ioctl_setflags(&folder, flags | IFlags::NOCOW)?)
+    }
+
+    fn is_elsewhere(&self, folder: &Path) -> bool {
+        match (self.root.metadata(), self.root.join(folder).symlink_metadata()) {
+            (Ok(root), Ok(folder)) => folder.is_symlink() || folder.dev() != root.dev(),
+            _ => false,
+        }
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {

@@ -47,3 +47,11 @@ pub enum LogError {
     #[error("log stopped: {0}")]
     Stopped(String),
 }
+
+impl LogError {
+    /// Whether the log's files are at fault, and not the device, the system or this program's version.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Missing { .. } | Self::Record)
+    }
+}

@@ -32,6 +32,23 @@ pub enum Step {
     Idle,
 }
 
+/// An event in the flusher's use of the device. It carries no time, so that the observer can use its own clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    /// A step begins. It may block on the device.
+    Begins,
+    /// The step has made a frame durable.
+    Synced {
+        /// The frame's length.
+        bytes: u64,
+    },
+    /// The step has ended.
+    Ends {
+        /// Whether the queue waits for free space.
+        is_starved: bool,
+    },
+}
+
 /// The writer of one log.
 pub struct Flusher {
     shared: Arc<Shared>,
@@ -52,6 +69,7 @@ pub struct Flusher {
     starved: bool,
     /// The last frame, if the disk had no room for it.
     stuck: Option<Stuck>,
+    observer: Box<dyn Fn(Activity) + Send>,
 }
 
 /// An unwritten frame. File systems that copy on write need free room even to overwrite existing data.
@@ -122,6 +140,7 @@ impl Flusher {
             next_seq,
             starved: false,
             stuck: None,
+            observer: Box::new(drop),
         };
         if flusher.active.is_none() && !flusher.roll(0)? {
             let full = io::Error::from(io::ErrorKind::StorageFull);
@@ -133,6 +152,11 @@ impl Flusher {
             }
         }
         Ok(flusher)
+    }
+
+    /// Tells `observer` of each step from now on.
+    pub fn observe(&mut self, observer: Box<dyn Fn(Activity) + Send>) {
+        self.observer = observer;
     }
 
     /// The state that the flusher shares with the log's handles.
@@ -200,7 +224,10 @@ impl Flusher {
             return Err(LogError::Stopped(failure.text.clone()));
         }
         let mut written = Written::default();
-        work(self, &mut written).inspect_err(|error| self.stop(error, written.callbacks))
+        (self.observer)(Activity::Begins);
+        let step = work(self, &mut written);
+        (self.observer)(Activity::Ends { is_starved: self.starved });
+        step.inspect_err(|error| self.stop(error, written.callbacks))
     }
 
     /// Refuses all further work and tells all waiting callers.
@@ -286,6 +313,7 @@ impl Flusher {
         if self.starved {
             self.stuck = Some(Stuck { bytes, crc, written: std::mem::take(written) });
         } else {
+            (self.observer)(Activity::Synced { bytes: bytes.len() as u64 });
             self.tell(std::mem::take(written));
         }
         Ok(sync)

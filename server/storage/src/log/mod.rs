@@ -39,7 +39,7 @@ use crate::fs::Disk;
 
 use contents::Contents;
 pub use error::LogError;
-pub use flusher::{Flusher, Step};
+pub use flusher::{Activity, Flusher, Step};
 use segment::{Folder, Segment};
 pub use stored_vote::{StoredVote, StoredVoteError};
 pub use thread::spawn;

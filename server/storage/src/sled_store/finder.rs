@@ -20,6 +20,8 @@ pub(super) struct Finder<'a> {
     end: Vec<u8>,
     /// The items after the last record that was found.
     items: Option<Peekable<sled::Iter>>,
+    /// Whether all records so far were near each other. Those of a list in key order seldom are.
+    are_near: bool,
     /// Number of items read since the cache was notified.
     untold: usize,
 }
@@ -30,7 +32,7 @@ impl<'a> Finder<'a> {
         let mut end = last.unwrap_or_default();
         // The chunk numbers follow the name.
         end.extend_from_slice(&[0xff; 4]);
-        Self { tree, end, items: None, untold: 0 }
+        Self { tree, end, items: None, are_near: true, untold: 0 }
     }
 
     /// The record with this name, which must come after the previous one; `None` if it does not exist.
@@ -39,14 +41,16 @@ impl<'a> Finder<'a> {
         let mut assembly = Assembly::default();
         let mut empty = true;
         let is_of_it = |item: &Item| item.as_ref().map_or(true, |(key, _)| key.starts_with(name));
-        while let Some(item) = items.next_if(is_of_it) {
+        while !assembly.is_complete()
+            && let Some(item) = items.next_if(is_of_it)
+        {
             let (key, value) = item.map_err(failed)?;
             let chunk = key.last_chunk::<4>().map_or(0, |chunk| u32::from_be_bytes(*chunk));
             assembly.push(&key, chunk, &value).map_err(StoreError::Corrupt)?;
-            self.tell_cache(&key)?;
+            self.tell_cache(&key, &value)?;
             empty = false;
         }
-        self.items = Some(items);
+        self.items = self.are_near.then_some(items);
         match assembly.finish() {
             Some(payload) => Ok(Some(payload)),
             None if empty => Ok(None),
@@ -60,17 +64,19 @@ impl<'a> Finder<'a> {
             let is_before = |item: &Item| matches!(item, Ok((key, _)) if key.as_ref() < name);
             for _ in 0..NEAR_ITEMS {
                 let Some(passed) = items.next_if(is_before) else { return Ok(items) };
-                self.tell_cache(&passed.map_err(failed)?.0)?;
+                let (key, value) = passed.map_err(failed)?;
+                self.tell_cache(&key, &value)?;
             }
+            self.are_near = false;
         }
         self.untold = 0;
         Ok(self.tree.range(name..self.end.as_slice()).peekable())
     }
 
     /// Notifies the cache of the first item, and then of one item per page.
-    fn tell_cache(&mut self, key: &[u8]) -> Result<(), StoreError> {
+    fn tell_cache(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         if self.untold == 0 {
-            verify::tell_cache(self.tree, key)?;
+            verify::tell_cache_of(self.tree, key, value.len())?;
         }
         self.untold = (self.untold + 1) % verify::PAGE_ITEMS;
         Ok(())

@@ -98,14 +98,14 @@ impl Assembly {
         Ok(())
     }
 
+    /// Whether all items of the record were added.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.total == Some(self.next)
+    }
+
     /// The record, if all its items were added.
     pub(crate) fn finish(self) -> Option<Bytes> {
-        match self.total {
-            Some(total) if total == self.next => {
-                Some(self.single.unwrap_or_else(|| self.payload.freeze()))
-            }
-            _ => None,
-        }
+        self.is_complete().then(|| self.single.unwrap_or_else(|| self.payload.freeze()))
     }
 }
 

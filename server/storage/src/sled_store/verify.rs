@@ -359,7 +359,7 @@ fn in_pages(tree: &sled::Db, keys: impl RangeBounds<Vec<u8>>) -> impl Iterator<I
         let (key, value) = item.map_err(failed)?;
         items += 1;
         if items % PAGE_ITEMS == 0 {
-            tell_cache(tree, &key)?;
+            tell_cache_of(tree, &key, value.len())?;
         }
         Ok((key, value))
     })
@@ -368,11 +368,24 @@ fn in_pages(tree: &sled::Db, keys: impl RangeBounds<Vec<u8>>) -> impl Iterator<I
 /// Number of accesses reported for a page.
 const ACCESSES: usize = 24;
 
+/// The same for a page with a small item, which may have large ones too.
+const ACCESSES_MIN: usize = 3;
+
 /// Reports accesses to the page with this key, so that sled's cache evicts pages. sled evicts only when a shard of its
 /// cache has collected 64 accesses, and reading a page counts as one. Without more accesses, 256 shards keep up to
 /// 16,384 pages of about 100 KB each, whatever the cache's size (measured: 500 MB after a scan of 500 MB; 0 with this).
 pub(super) fn tell_cache(tree: &sled::Db, key: &[u8]) -> Result<(), StoreError> {
-    for _ in 0..ACCESSES {
+    tell_cache_of(tree, key, items::ITEM_BYTES_MAX)
+}
+
+/// The same for a page whose items have about this many bytes. An access takes as long as the read itself, and the cache
+/// can afford to keep more small pages, such as those with compressed values.
+pub(super) fn tell_cache_of(
+    tree: &sled::Db,
+    key: &[u8],
+    item_bytes: usize,
+) -> Result<(), StoreError> {
+    for _ in 0..(ACCESSES * item_bytes).div_ceil(items::ITEM_BYTES_MAX).max(ACCESSES_MIN) {
         tree.get(key).map_err(failed)?;
     }
     Ok(())

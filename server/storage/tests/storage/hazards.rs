@@ -54,6 +54,7 @@ fn put(key: &str, value: &str, lease: i64) -> Command {
         prev_kv: false,
         ignore_value: false,
         ignore_lease: false,
+        compressed: None,
     })
 }
 

@@ -6,18 +6,22 @@
 //! Installs the process's only subscriber. No other file reads the wall clock.
 
 mod outputs;
+mod queue;
 mod samples;
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
-use std::io;
+use std::io::{self, Write as _};
+use std::panic::Location;
 use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvd_config::{LogConfig, LogFormat, LogLevel};
+use kvd_config::{LogConfig, LogFormat, LogLevel, LogOutput};
 use thiserror::Error;
 use tracing::field::{Field, Visit};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets, dynamic_filter_fn, filter_fn};
 use tracing_subscriber::fmt::format::Writer;
@@ -50,6 +54,19 @@ const TEXT_BYTES_MAX: usize = 16 << 10;
 
 static SAMPLES: Samples = Samples::new();
 
+/// See [`mute_consensus`].
+static IS_CONSENSUS_MUTED: AtomicBool = AtomicBool::new(false);
+
+static INSTALLED: OnceLock<Installed> = OnceLock::new();
+
+/// The logs of this process, for its end.
+struct Installed {
+    log: Outputs,
+    audit: Option<Outputs>,
+    format: LogFormat,
+    has_stderr: bool,
+}
+
 /// Why logging cannot be set up.
 #[derive(Debug, Error)]
 pub enum InstallError {
@@ -59,26 +76,35 @@ pub enum InstallError {
     /// A log file cannot be written.
     #[error("cannot write the log file {0}: {1}")]
     File(PathBuf, io::Error),
+    /// The thread of an output could not be started.
+    #[error("cannot start a thread for the log: {0}")]
+    Thread(io::Error),
 }
 
 /// Installs the subscriber of this process. Only programs call this, once at their start.
 pub fn install(config: &LogConfig) -> Result<(), InstallError> {
-    let outputs = Outputs::open(&config.outputs, Access::ByUmask)?;
+    let (outputs, _not_restricted) = Outputs::open(&config.outputs, Access::ByUmask)?;
     let lines = tracing_subscriber::fmt::layer()
         .event_format(Lines { format: config.format })
-        .with_writer(outputs);
+        .with_writer(outputs.clone());
     let sampled = dynamic_filter_fn(|metadata, _context| {
         metadata.is_span()
-            || (metadata.target() != AUDIT && SAMPLES.lets_pass(metadata, now().as_secs()))
+            || (is_logged(metadata.target()) && SAMPLES.lets_pass(metadata, now().as_secs()))
     });
-    let (audit, audited) = match &config.audit {
+    let (audit, audited, restricted) = match &config.audit {
         Some(audit) => {
-            let outputs = Outputs::open(std::slice::from_ref(&audit.output), Access::Private)?;
-            (Some(outputs), audit.writes)
+            let (outputs, restricted) =
+                Outputs::open(std::slice::from_ref(&audit.output), Access::Private)?;
+            (Some(outputs), audit.writes, restricted)
         }
-        None => (None, false),
+        None => (None, false, Ok(())),
     };
-    let restricted = audit.as_ref().map_or(Ok(()), Outputs::restrict_existing);
+    INSTALLED.get_or_init(|| Installed {
+        log: outputs,
+        audit: audit.clone(),
+        format: config.format,
+        has_stderr: config.outputs.contains(&LogOutput::Stderr),
+    });
     let audit_level = match (&audit, audited) {
         (None, _) => LevelFilter::OFF,
         (Some(_), false) => LevelFilter::INFO,
@@ -100,6 +126,45 @@ pub fn install(config: &LogConfig) -> Result<(), InstallError> {
         tracing::warn!(%error, "cannot make the audit log private: check who can read its files");
     }
     installed.map_err(|error| InstallError::Installed(error.to_string()))
+}
+
+/// Waits until the lines so far are written. Programs call this before they end.
+pub fn flush() {
+    if let Some(Installed { log, audit, .. }) = INSTALLED.get() {
+        std::iter::once(log).chain(audit).for_each(Outputs::finish);
+    }
+}
+
+/// Logs why the process ends, at the level `fatal`, and waits until that is written. Start scripts look for this line.
+///
+/// It is the last line of every output, and of standard error. If no log is installed, it is JSON.
+#[track_caller]
+pub fn fatal(reason: &str) {
+    let (installed, place) = (INSTALLED.get(), Location::caller());
+    let line = Line {
+        level: "fatal",
+        caller: caller(place.file(), place.line()),
+        fields: Fields { message: cut(reason, TEXT_BYTES_MAX).into_owned(), fields: Vec::new() },
+    };
+    let line = line.text(installed.map_or(LogFormat::Json, |it| it.format)) + "\n";
+    if let Some(installed) = installed {
+        installed.log.end_with(line.as_bytes());
+        flush();
+    }
+    if !installed.is_some_and(|it| it.has_stderr) {
+        let _nowhere_to_report = io::stderr().write_all(line.as_bytes());
+    }
+}
+
+/// Drops all further events of openraft. Call it before consensus is stopped on purpose: openraft logs an error for each
+/// call and each of its own tasks that the stop interrupts.
+pub fn mute_consensus() {
+    IS_CONSENSUS_MUTED.store(true, Ordering::Relaxed);
+}
+
+fn is_logged(target: &str) -> bool {
+    let is_muted = IS_CONSENSUS_MUTED.load(Ordering::Relaxed) && target.starts_with("openraft");
+    target != AUDIT && !is_muted
 }
 
 /// The beginning of a text; `…` marks a cut.
@@ -158,11 +223,10 @@ where
     ) -> fmt::Result {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let line = match self.format {
-            LogFormat::Json => json_line(event.metadata(), now(), &fields),
-            LogFormat::Console => console_line(event.metadata(), now(), &fields),
-        };
-        writeln!(writer, "{line}")
+        let metadata = event.metadata();
+        let caller = caller(metadata.file().unwrap_or("unknown"), metadata.line().unwrap_or(0));
+        let line = Line { level: level(metadata.level()), caller, fields };
+        writeln!(writer, "{}", line.text(self.format))
     }
 }
 
@@ -216,36 +280,47 @@ impl Visit for Fields {
     }
 }
 
-fn json_line(metadata: &Metadata<'_>, at: Duration, fields: &Fields) -> String {
-    let mut line = format!(
-        "{{\"level\":\"{}\",\"ts\":\"{}\",\"caller\":{},\"msg\":{}",
-        level(metadata.level()),
-        timestamp(at),
-        quoted(&caller(metadata)),
-        quoted(&fields.message),
-    );
-    for (name, json) in &fields.fields {
-        // Writing to a String cannot fail.
-        let _always = write!(line, ",{}:{json}", quoted(name));
-    }
-    line.push('}');
-    line
+/// The content of one line.
+struct Line {
+    level: &'static str,
+    caller: String,
+    fields: Fields,
 }
 
-fn console_line(metadata: &Metadata<'_>, at: Duration, fields: &Fields) -> String {
-    let mut line = format!(
-        "{}\t{}\t{}\t{}",
-        timestamp(at),
-        level(metadata.level()),
-        caller(metadata),
-        printable(&fields.message),
-    );
-    let pairs: Vec<String> =
-        fields.fields.iter().map(|(name, json)| format!("{}: {json}", quoted(name))).collect();
-    if !pairs.is_empty() {
-        let _always = write!(line, "\t{{{}}}", pairs.join(", "));
+impl Line {
+    fn text(&self, format: LogFormat) -> String {
+        match format {
+            LogFormat::Json => self.json(&timestamp(now())),
+            LogFormat::Console => self.console(&timestamp(now())),
+        }
     }
-    line
+
+    fn json(&self, time: &str) -> String {
+        let Fields { message, fields } = &self.fields;
+        let mut line = format!(
+            "{{\"level\":\"{}\",\"ts\":\"{time}\",\"caller\":{},\"msg\":{}",
+            self.level,
+            quoted(&self.caller),
+            quoted(message),
+        );
+        for (name, json) in fields {
+            // Writing to a String cannot fail.
+            let _always = write!(line, ",{}:{json}", quoted(name));
+        }
+        line.push('}');
+        line
+    }
+
+    fn console(&self, time: &str) -> String {
+        let Fields { message, fields } = &self.fields;
+        let mut line = format!("{time}\t{}\t{}\t{}", self.level, self.caller, printable(message));
+        let pairs: Vec<String> =
+            fields.iter().map(|(name, json)| format!("{}: {json}", quoted(name))).collect();
+        if !pairs.is_empty() {
+            let _always = write!(line, "\t{{{}}}", pairs.join(", "));
+        }
+        line
+    }
 }
 
 /// The text as a JSON string.
@@ -263,10 +338,9 @@ fn level(level: &Level) -> &'static str {
 }
 
 /// The source location as `folder/file.rs:line`.
-fn caller(metadata: &Metadata<'_>) -> String {
-    let path = metadata.file().unwrap_or("unknown");
+fn caller(path: &str, line: u32) -> String {
     let from = path.rmatch_indices('/').nth(1).map_or(0, |(slash, _)| slash + 1);
-    format!("{}:{}", path.get(from..).unwrap_or(path), metadata.line().unwrap_or(0))
+    format!("{}:{line}", path.get(from..).unwrap_or(path))
 }
 
 /// Formats a time since 1970 as `2006-01-02T15:04:05.000000Z`.

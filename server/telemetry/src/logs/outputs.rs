@@ -1,21 +1,24 @@
 //! Writes each log line to all outputs. A full log file is renamed with the current time in its name, and a new one is
 //! started.
 //!
-//! A line that cannot be written is lost, because the error could only be logged.
+//! Each output has a thread and a queue of its own. A line that cannot be written is lost, because the error could only be
+//! logged.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use kvd_config::{LogOutput, Rotation};
+use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-use super::{InstallError, now, timestamp};
+use super::queue::Queue;
+use super::{AUDIT, InstallError, now, timestamp};
 
 /// The extension of compressed log files.
 const GZIPPED: &str = ".gz";
@@ -40,39 +43,57 @@ pub(super) enum Access {
     Private,
 }
 
+/// How long a request waits for its line in the audit log. Beyond that, no request waits until the output has caught up.
+const AUDIT_WAIT: Duration = Duration::from_millis(100);
+
+/// How long the end of the process waits for an output.
+const FLUSH_WAIT: Duration = Duration::from_secs(2);
+
 /// All outputs; clones share them.
 #[derive(Clone)]
-pub(super) struct Outputs(Arc<Vec<Output>>);
-
-enum Output {
-    Stderr,
-    Stdout,
-    File(Mutex<LogFile>),
+pub(super) struct Outputs {
+    queues: Arc<[Arc<Queue>]>,
+    /// Whether a write waits for its line.
+    waits: bool,
 }
 
 impl Outputs {
-    /// Creates the outputs and opens their files.
-    pub(super) fn open(outputs: &[LogOutput], access: Access) -> Result<Self, InstallError> {
-        let open = |output: &LogOutput| match output {
-            LogOutput::Stderr => Ok(Output::Stderr),
-            LogOutput::Stdout => Ok(Output::Stdout),
-            LogOutput::File(path, rotation) => LogFile::open(path, *rotation, access)
-                .map(|file| {
+    /// Creates the outputs and opens their files. With private access, also returns why files that existed before this
+    /// process could not be made private.
+    pub(super) fn open(
+        outputs: &[LogOutput],
+        access: Access,
+    ) -> Result<(Self, io::Result<()>), InstallError> {
+        let mut restricted = Ok(());
+        let mut queues = Vec::new();
+        for output in outputs {
+            let queue = match output {
+                LogOutput::Stderr => Queue::start(|line| drop(io::stderr().write_all(line))),
+                LogOutput::Stdout => Queue::start(|line| drop(io::stdout().write_all(line))),
+                LogOutput::File(path, rotation) => {
+                    let mut file = LogFile::open(path, *rotation, access)
+                        .map_err(|error| InstallError::File(path.clone(), error))?;
                     // If this fails, only disk space is wasted.
                     let _left_behind = file.remove_unfinished();
-                    Output::File(Mutex::new(file))
-                })
-                .map_err(|error| InstallError::File(path.clone(), error)),
-        };
-        outputs.iter().map(open).collect::<Result<_, _>>().map(|outputs| Self(Arc::new(outputs)))
+                    if access == Access::Private {
+                        restricted = restricted.and(file.restrict());
+                    }
+                    Queue::start(move |line| drop(file.write_line(line)))
+                }
+            };
+            queues.push(queue.map_err(InstallError::Thread)?);
+        }
+        Ok((Self { queues: queues.into(), waits: false }, restricted))
     }
 
-    /// Makes the files private that existed before this process, also the rotated ones.
-    pub(super) fn restrict_existing(&self) -> io::Result<()> {
-        self.0.iter().try_for_each(|output| match output {
-            Output::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).restrict(),
-            Output::Stderr | Output::Stdout => Ok(()),
-        })
+    /// Queues the last line. Later ones are dropped.
+    pub(super) fn end_with(&self, line: &[u8]) {
+        self.queues.iter().for_each(|queue| queue.end_with(line));
+    }
+
+    /// Waits until the lines so far are written, but not for ever.
+    pub(super) fn finish(&self) {
+        self.queues.iter().for_each(|queue| queue.flush(FLUSH_WAIT));
     }
 }
 
@@ -82,18 +103,21 @@ impl<'a> MakeWriter<'a> for Outputs {
     fn make_writer(&'a self) -> Self {
         self.clone()
     }
+
+    /// A refusal or a change is in the audit log before its client has the response. Ordinary writes are too many.
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Self {
+        let waits = metadata.target() == AUDIT && *metadata.level() == Level::INFO;
+        Self { waits, ..self.clone() }
+    }
 }
 
 impl Write for Outputs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        for output in self.0.iter() {
-            let _lost = match output {
-                Output::Stderr => io::stderr().write_all(line),
-                Output::Stdout => io::stdout().write_all(line),
-                Output::File(file) => {
-                    file.lock().unwrap_or_else(PoisonError::into_inner).write_line(line)
-                }
-            };
+        for queue in self.queues.iter() {
+            queue.push(line);
+            if self.waits && !queue.is_stalled() {
+                queue.flush(AUDIT_WAIT);
+            }
         }
         Ok(line.len())
     }
@@ -125,6 +149,7 @@ impl LogFile {
         Ok(Self { path: path.to_owned(), file, bytes: metadata.len(), rotation, access })
     }
 
+    /// Makes this file and the rotated ones private.
     fn restrict(&self) -> io::Result<()> {
         if !self.file.metadata()?.is_file() {
             return Ok(());
@@ -237,6 +262,10 @@ fn compress(full: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn until_written(outputs: &Outputs) {
+        outputs.queues.iter().for_each(|queue| queue.flush(Duration::from_secs(600)));
+    }
+
     fn mode(path: &Path) -> u32 {
         path.metadata().unwrap().permissions().mode() & 0o777
     }
@@ -247,8 +276,9 @@ mod tests {
         let folder = parent.path().join("a/b");
         let rotation = Rotation { bytes_max: 1, days_max: 0, files_max: 0, compress: false };
         let outputs = [LogOutput::File(folder.join("audit"), Some(rotation))];
-        let mut opened = Outputs::open(&outputs, Access::Private).unwrap();
+        let mut opened = Outputs::open(&outputs, Access::Private).unwrap().0;
         opened.write_all(b"one\n").and_then(|()| opened.write_all(b"two\n")).unwrap();
+        until_written(&opened);
         assert_eq!([mode(&parent.path().join("a")), mode(&folder)], [PRIVATE_DIRECTORY; 2]);
         let files = || std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
         assert_eq!(files().map(|file| mode(&file)).collect::<Vec<_>>(), [PRIVATE_FILE; 2]);
@@ -259,7 +289,7 @@ mod tests {
         for file in files() {
             std::fs::set_permissions(file, Permissions::from_mode(0o644)).unwrap();
         }
-        Outputs::open(&outputs, Access::Private).unwrap().restrict_existing().unwrap();
+        Outputs::open(&outputs, Access::Private).unwrap().1.unwrap();
         assert_eq!(files().filter(|file| mode(file) != PRIVATE_FILE).collect::<Vec<_>>(), [other]);
     }
 
@@ -270,10 +300,11 @@ mod tests {
         std::fs::write(folder.path().join("kvd-audit.log"), "x").unwrap();
         let rotation = Rotation { bytes_max: 10, days_max: 0, files_max: 2, compress: false };
         let outputs = [LogOutput::File(path.clone(), Some(rotation))];
-        let mut outputs = Outputs::open(&outputs, Access::ByUmask).unwrap();
+        let mut outputs = Outputs::open(&outputs, Access::ByUmask).unwrap().0;
         for line in ["one 6\n", "two 6\n", "three, longer than 10\n", "four 6\n", "five 6\n"] {
             outputs.write_all(line.as_bytes()).unwrap();
         }
+        until_written(&outputs);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "five 6\n");
         let mut names: Vec<_> = std::fs::read_dir(folder.path())
             .unwrap()

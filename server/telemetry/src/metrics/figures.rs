@@ -26,12 +26,18 @@ pub struct Figures {
     pub quota_nearly_used: Gauge,
     /// 1 while writes that add data are refused because of little disk space.
     pub disk_nearly_full: Gauge,
+    /// 1 while the member's health checks fail because of its disk or its links.
+    pub sick: Gauge,
+    /// How long the disk has kept the member waiting at this moment.
+    pub disk_stalled_seconds: Gauge<f64, AtomicU64>,
     /// Watch streams.
     pub watch_streams: Gauge,
     /// Watches.
     pub watchers: Gauge,
     /// Watches that are behind.
     pub slow_watchers: Gauge,
+    /// Events in the queues of watch streams.
+    pub pending_events: Gauge,
     /// Revisions that the slowest watch has not been sent yet.
     pub watch_lag_revisions: Gauge,
     /// The store's revision.

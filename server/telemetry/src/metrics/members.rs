@@ -1,20 +1,25 @@
 //! Figures of single members, labelled with the member's id in hex.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 type Label = [(&'static str, String); 1];
 
-/// The member's id and the alarm's name.
-type AlarmLabel = [(&'static str, String); 2];
+/// The member's id, and the name of an alarm or of a reason.
+type NamedLabel = [(&'static str, String); 2];
 
 /// Figures of single members.
 #[derive(Debug, Default)]
 pub struct MemberFigures {
-    alarms: Family<AlarmLabel, Gauge>,
+    alarms: Family<NamedLabel, Gauge>,
+    sick: Family<NamedLabel, Gauge>,
+    handovers: Family<Label, Counter>,
+    handover_age_seconds: Family<NamedLabel, Gauge<f64, AtomicU64>>,
     state_differs: Family<Label, Gauge>,
     lag: Family<Label, Gauge>,
     silent_seconds: Family<Label, Gauge<f64, AtomicU64>>,
@@ -37,6 +42,21 @@ pub struct Follower {
 impl MemberFigures {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register("kvd_alarm", "Active alarms, by member", self.alarms.clone());
+        registry.register(
+            "kvd_member_sick",
+            "1 for each member whose disk or network is far worse than another voter's",
+            self.sick.clone(),
+        );
+        registry.register(
+            "kvd_leadership_handovers",
+            "Times that a leader of this cluster handed leadership over, by its reason",
+            self.handovers.clone(),
+        );
+        registry.register(
+            "kvd_leadership_handover_age_seconds",
+            "Seconds since the last handover, with the former leader and its reason",
+            self.handover_age_seconds.clone(),
+        );
         registry.register(
             "kvd_state_hash_diverged",
             "Whether a member's state is known here to differ from the majority's",
@@ -65,6 +85,31 @@ impl MemberFigures {
         for (member, alarm) in alarms {
             let label = [("member", member), ("alarm", alarm.to_owned())];
             self.alarms.get_or_create(&label).set(1);
+        }
+    }
+
+    /// Sets the sick members: the id of each, and the cause.
+    pub fn set_sick(&self, members: impl Iterator<Item = (String, &'static str)>) {
+        self.sick.clear();
+        for (member, cause) in members {
+            self.sick.get_or_create(&[("member", member), ("cause", cause.to_owned())]).set(1);
+        }
+    }
+
+    /// Sets the number of handovers for each reason, and the former leader, the reason and the age of the last one.
+    pub fn set_handovers(
+        &self,
+        counts: impl Iterator<Item = (&'static str, u64)>,
+        last: Option<(String, &'static str, Duration)>,
+    ) {
+        for (reason, count) in counts {
+            let counter = self.handovers.get_or_create(&[("reason", reason.to_owned())]);
+            counter.inner().store(count, Ordering::Relaxed);
+        }
+        self.handover_age_seconds.clear();
+        if let Some((member, reason, age)) = last {
+            let label = [("member", member), ("reason", reason.to_owned())];
+            self.handover_age_seconds.get_or_create(&label).set(age.as_secs_f64());
         }
     }
 

@@ -21,7 +21,7 @@ use prometheus_client::registry::Registry;
 
 pub use self::apply::ApplyMeters;
 pub use self::backups::BackupMeters;
-pub use self::peers::{PeerMeters, SentMeters};
+pub use self::peers::{PeerMeters, Traffic};
 pub use self::tls::TlsMeters;
 
 /// A sync of the log that takes longer is logged as a warning.
@@ -43,7 +43,7 @@ pub struct Meters {
     pub tls: TlsMeters,
     /// Of backups.
     pub backups: BackupMeters,
-    /// Of linearizable reads.
+    /// Of reads.
     pub reads: ReadMeters,
     /// Of watches.
     pub watches: WatchMeters,
@@ -75,13 +75,14 @@ impl Meters {
             written_bytes: Gauge::default(),
             durable: Arc::default(),
         };
+        let reads = ReadMeters::default();
         Self {
             log,
-            apply: ApplyMeters::new(slow_apply, stages),
+            apply: ApplyMeters::new(slow_apply, stages, reads.clone()),
             peers: PeerMeters::default(),
             tls: TlsMeters::default(),
             backups: BackupMeters::default(),
-            reads: ReadMeters::default(),
+            reads,
             watches: WatchMeters { events: Counter::default(), lag_seconds: short_times() },
             store_syncs: disk_times(),
             disk_free_bytes: Gauge::default(),
@@ -187,11 +188,11 @@ impl LogMeters {
     }
 }
 
-/// Linearizable reads.
+/// Reads.
 #[derive(Clone, Debug, Default)]
 pub struct ReadMeters {
-    /// Reads of keys.
-    pub ranges: Counter,
+    ranges: Counter,
+    transactions: Counter,
     /// Reads for which no leader was confirmed in time.
     pub failed: Counter,
     /// Reads for which the leader's confirmation took long.
@@ -199,9 +200,16 @@ pub struct ReadMeters {
 }
 
 impl ReadMeters {
+    /// Counts reads of keys that ran together with so many writes. As in etcd, several operations are a transaction.
+    pub fn count(&self, reads: u64, writes: u64) {
+        self.ranges.inc_by(reads);
+        self.transactions.inc_by(u64::from(reads + writes > 1));
+    }
+
     fn register(&self, registry: &mut Registry) {
         let counters = [
-            ("etcd_mvcc_range", "Reads of keys that this member answered", &self.ranges),
+            ("etcd_mvcc_range", "Reads of keys, also within writes", &self.ranges),
+            ("etcd_mvcc_txn", "Groups of several reads and writes", &self.transactions),
             ("etcd_server_read_indexes_failed", "Reads that found no leader in time", &self.failed),
             (
                 "etcd_server_slow_read_indexes",

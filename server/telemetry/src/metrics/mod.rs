@@ -8,12 +8,14 @@ mod figures;
 mod members;
 mod meters;
 mod methods;
+mod quotas;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -23,11 +25,11 @@ pub use self::figures::Figures;
 pub use self::members::{Follower, MemberFigures};
 pub use self::meters::Meters;
 pub use self::meters::{
-    ApplyMeters, BackupMeters, LogMeters, PeerMeters, ReadMeters, SentMeters, TlsMeters,
-    WatchMeters,
+    ApplyMeters, BackupMeters, LogMeters, PeerMeters, ReadMeters, TlsMeters, Traffic, WatchMeters,
 };
 pub use self::methods::MethodFigures;
 pub use self::methods::Methods;
+pub use self::quotas::{QuotaFigures, QuotaRow};
 
 /// The label values of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,7 @@ pub struct Metrics {
     methods: Methods,
     cluster_version: Family<[(&'static str, String); 1], Gauge>,
     members: MemberFigures,
+    quotas: QuotaFigures,
     figures: Figures,
     calls: CallFigures,
 }
@@ -70,6 +73,7 @@ impl Metrics {
             methods: Methods::default(),
             cluster_version: Family::default(),
             members: MemberFigures::default(),
+            quotas: QuotaFigures::default(),
             figures: Figures::default(),
             calls: CallFigures::new(extensive, slow),
         };
@@ -83,6 +87,8 @@ impl Metrics {
         }
         metrics.register_raft();
         metrics.register_room();
+        metrics.quotas.register(&mut metrics.registry);
+        metrics.register_health();
         metrics.register_storage();
         metrics.methods.register(&mut metrics.registry);
         metrics.register_process();
@@ -110,6 +116,11 @@ impl Metrics {
     /// The figures of single members.
     pub fn members(&self) -> &MemberFigures {
         &self.members
+    }
+
+    /// The figures of the quotas of prefixes and users.
+    pub fn quotas(&self) -> &QuotaFigures {
+        &self.quotas
     }
 
     /// The counters of a method. From now on the metrics show it, even without calls.
@@ -203,6 +214,14 @@ impl Metrics {
         }
     }
 
+    fn register_health(&mut self) {
+        let help = "Whether this member's health checks fail because of its disk or its links";
+        self.registry.register("kvd_sick", help, self.figures.sick.clone());
+        let help = "Seconds for which this member has waited for its disk's present operation";
+        let stalled = self.figures.disk_stalled_seconds.clone();
+        self.registry.register("kvd_disk_stalled_seconds", help, stalled);
+    }
+
     fn register_storage(&mut self) {
         let gauges = [
             (
@@ -242,6 +261,11 @@ impl Metrics {
                 &self.figures.slow_watchers,
             ),
             (
+                "etcd_debugging_mvcc_pending_events_total",
+                "Events that wait to be sent to watchers",
+                &self.figures.pending_events,
+            ),
+            (
                 "kvd_watch_lag_revisions",
                 "Revisions that the slowest watch has not been sent yet",
                 &self.figures.watch_lag_revisions,
@@ -267,6 +291,9 @@ impl Metrics {
         for (name, help, gauge) in gauges {
             self.registry.register(name, help, gauge.clone());
         }
+        // Zabbix's template needs it. It is zero in etcd too, unless clients use the API of etcd 2.
+        let help = "Keys of the v2 store that expired; kvd has no such store";
+        self.registry.register("etcd_debugging_store_expires", help, Counter::<u64>::default());
     }
 
     fn register_process(&mut self) {

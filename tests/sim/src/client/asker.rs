@@ -43,6 +43,12 @@ impl Asker {
         Self { scene: scene.clone(), client, members, at, names_requests: false, session: None }
     }
 
+    /// Another client, of this member, that uses the same connections.
+    pub(super) fn share(&self, client: u64, at: usize) -> Self {
+        let (scene, members) = (self.scene.clone(), self.members.clone());
+        Self { scene, client, members, at, names_requests: false, session: None }
+    }
+
     /// Sends a request. Switches to another member if the request failed, and sometimes at random.
     pub async fn ask(&mut self, rng: &mut StdRng, request: Request) -> Outcome {
         if self.names_requests

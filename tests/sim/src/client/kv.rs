@@ -83,9 +83,9 @@ impl Kv {
     /// A put with a unique value.
     fn put(&mut self, key: &str) -> PutRequest {
         self.written += 1;
-        // Sometimes a value that fills several disk sectors, so that its write can be torn.
+        // Sometimes a value that fills several disk sectors, so that its write can be torn, and that is compressed.
         let padding = if self.rng.random_bool(0.1) { self.rng.random_range(0..3000) } else { 0 };
-        let value = format!("{}.{}.{}", self.client, self.written, ".".repeat(padding));
+        let value = format!("{}.{}.{}", self.client, self.written, filler(padding));
         PutRequest::of(key, value)
     }
 
@@ -155,4 +155,12 @@ impl Kv {
             }
         }
     }
+}
+
+/// The beginning of one of two long texts, so that values with the same text get a dictionary. The longest ones grow, to
+/// have a block of their own even if they are not compressed.
+fn filler(length: usize) -> String {
+    let mut rng = StdRng::seed_from_u64(length as u64 % 2);
+    let length = if length > 2500 { 2 * length + 1500 } else { length };
+    (0..length).map(|_| rng.random_range('a'..='z')).collect()
 }

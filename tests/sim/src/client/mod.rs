@@ -4,8 +4,9 @@
 //! - [`kv`]: reads, writes and transactions on shared keys.
 //! - [`lease`]: grants, keeps alive, abandons and revokes.
 //! - [`stream`]: a watch stream; [`watch`]: watches on such streams, which break and resume at another member.
-//! - [`witness`]: one watch of everything for each member.
+//! - [`witness`]: one watch of everything for each member; [`probe`]: a steady write at each member.
 //! - [`keeper`]: gives a user rights and takes them back; [`tenant`]: uses them, and tries without.
+//! - [`quota`]: sets quotas, fills them, and counts their usage.
 //! - [`operator`]: compacts history, now and then; [`members`]: adds and removes members; [`caretaker`]: takes
 //!   snapshots, and asks members to free disk space.
 
@@ -17,6 +18,8 @@ pub mod lease;
 pub mod members;
 pub mod once;
 pub mod operator;
+pub mod probe;
+pub mod quota;
 pub mod stream;
 pub mod tenant;
 pub mod watch;

@@ -20,7 +20,7 @@ pub enum Fault {
     Failing,
     /// There is little or no free space.
     Full,
-    /// A bit on the medium flips, sometimes while the member runs: a later read must refuse the data, or not need it.
+    /// The log is damaged, sometimes while the member runs: the member must repair it, or not need the data.
     Rot,
     /// A bit flips during a read while a member starts: it must refuse to start, read again, or not need the data. The
     /// medium is intact, so the member is started again later.
@@ -72,15 +72,7 @@ impl Nemesis {
                 self.machines[member].fill_disk(self.rng.random_range(0..(512 << 10)));
                 self.ends.push((until, End::EmptyDisk(member)));
             }
-            Fault::Rot if self.rotten.is_none() && !self.lacks_checkpoints() => {
-                if self.rng.random_bool(0.5) {
-                    self.crash(sim, member, false, now_ms);
-                }
-                if self.machines[member].rot(self.rng.random()) {
-                    self.coverage.count("rotten bits");
-                    self.rotten = Some(member);
-                }
-            }
+            Fault::Rot => self.damage_log(sim, member, now_ms),
             Fault::Misread => {
                 self.crash(sim, member, false, now_ms);
                 self.coverage.count("wrong reads");
@@ -103,7 +95,7 @@ impl Nemesis {
                 self.machines[member].lose_checkpoints();
                 self.coverage.count("checkpoints lost");
             }
-            Fault::Rot | Fault::Wiped | Fault::NoCheckpoints => {}
+            Fault::Wiped | Fault::NoCheckpoints => {}
         }
     }
 

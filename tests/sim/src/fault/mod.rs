@@ -4,20 +4,25 @@
 //! - [`node`]: processes that die, machines that lose power, members that are stopped.
 //! - [`disk`]: devices that are slow, fail, fill up, corrupt or misread data; checkpoints that are lost.
 //! - [`clock`]: clocks that jump ahead or run fast, or stand still.
+//! - [`log`]: logs that are damaged or lost, and repaired.
 //! - [`loss`]: the newest entries are corrupted while few members have them.
 //! - [`deaf`]: a leader whose messages arrive, but which receives none.
 //! - [`set_back`]: a disk that is set back to an old image.
+//! - [`sickness`]: members that keep running, with a stalled, slow or full disk, or links that work in one direction.
 //!
 //! Faults stay within what a cluster must survive: at most one member has flipped bits or loses its disk, and
 //! checkpoints are lost on one member at a time.
 
 pub mod clock;
+mod condition;
 pub mod deaf;
 pub mod disk;
+pub mod log;
 pub mod loss;
 pub mod network;
 pub mod node;
 pub mod set_back;
+pub mod sickness;
 
 use std::time::Duration;
 
@@ -25,6 +30,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use turmoil::Sim;
 
+use self::sickness::Sickness;
 use crate::client::CLIENTS;
 use crate::machine::{Cut, Leaves, Machine, Stop};
 use crate::net::NAMES;
@@ -47,6 +53,17 @@ pub enum Kind {
     LeaderDeaf,
     /// A disk that is set back to an older image.
     SetBack,
+    /// Of a member that keeps running.
+    Sick(Sickness),
+    /// All disks are equally slow.
+    AllSlow,
+}
+
+impl Kind {
+    /// Draws a sickness, or sometimes the slowness of all disks.
+    pub fn draw_sickness(rng: &mut StdRng) -> Self {
+        if rng.random_bool(0.12) { Self::AllSlow } else { Self::Sick(Sickness::draw(rng)) }
+    }
 }
 
 /// Draws the kinds of faults for a run, at least one. `apart` draws kinds that were added later, so that runs without
@@ -98,6 +115,8 @@ enum End {
     TrueClock(usize),
     NewestRots(usize, Vec<usize>),
     Deaf,
+    Sickness(Sickness, usize),
+    AllSlow(i64),
 }
 
 /// Whether a member may stop by itself: only because of a failing device, and only while that can have an effect.
@@ -128,6 +147,8 @@ pub struct Nemesis {
     latency_max: Duration,
     period_ms: u64,
     next_ms: u64,
+    /// Number of faults so far.
+    strikes: u64,
     /// Ends of faults, with their times.
     ends: Vec<(u64, End)>,
     machines: Vec<Machine>,
@@ -167,6 +188,7 @@ impl Nemesis {
             latency_max,
             period_ms,
             next_ms,
+            strikes: 0,
             ends,
             machines,
             down,
@@ -181,18 +203,18 @@ impl Nemesis {
         }
     }
 
-    /// The members with intact data that no operator tried to remove; the others may be gone, or may stop at any time.
+    /// The members with intact or repairable data that no operator tried to remove; the others may be gone, or may stop at any time.
     #[must_use]
     pub fn whole(&self) -> Vec<usize> {
         let stays = |member: &usize| self.machines[*member].leaves() == Leaves::No;
         let members = (0..self.machines.len()).filter(stays);
-        members.filter(|member| self.rotten != Some(*member)).collect()
+        members.filter(|member| self.wiped != Some(*member)).collect()
     }
 
     /// The member that must either stop or have the same data as the others.
     #[must_use]
     pub fn doubtful(&self) -> Option<usize> {
-        self.rotten
+        self.wiped
     }
 
     /// Checks the members a while after all faults ended.
@@ -242,15 +264,21 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Causes a fault, if one is due.
-    pub fn strike(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
+    /// Causes a fault, if one is due. All faults end at `healed_ms`.
+    pub fn strike(&mut self, sim: &mut Sim<'_>, now_ms: u64, healed_ms: u64) {
         if now_ms < self.next_ms || self.set_back.is_some() {
             return;
         }
         self.next_ms = now_ms + self.rng.random_range(1..=2 * self.period_ms);
-        let until = now_ms + self.rng.random_range(50..2500);
+        let until = healed_ms.min(now_ms + self.rng.random_range(50..2500));
         let kind = self.kinds[self.rng.random_range(0..self.kinds.len())];
+        self.cause(sim, kind, now_ms, until);
+    }
+
+    /// Causes this fault.
+    pub fn cause(&mut self, sim: &mut Sim<'_>, kind: Kind, now_ms: u64, until: u64) {
         tracing::info!(?kind, until, "fault");
+        self.strikes += u64::from(kind != Kind::AllSlow);
         match kind {
             Kind::Network(fault) => self.network(sim, fault, until),
             Kind::Node(fault) => self.node(sim, fault, now_ms),
@@ -259,6 +287,8 @@ impl Nemesis {
             Kind::NewestLost => self.lose_newest(sim, now_ms),
             Kind::LeaderDeaf => self.deafen_leader(sim, now_ms),
             Kind::SetBack => self.prepare_set_back(sim, now_ms),
+            Kind::Sick(sickness) => self.sicken(sim, sickness, until),
+            Kind::AllSlow => self.slow_all(until),
         }
     }
 
@@ -301,19 +331,20 @@ impl Nemesis {
                 self.coverage.count("orderly stops");
                 self.crash(sim, member, false, now_ms);
             }
+            Some(Stop::Again) => self.restart_for_repair(sim, member, now_ms)?,
             Some(stop) if self.machines[member].leaves() != Leaves::No && stop.is_removal() => {
                 self.coverage.count("members removed");
                 self.is_gone(sim, member);
             }
             Some(Stop::Refused(reason) | Stop::Fatal(reason))
-                if self.rotten == Some(member) && self.excuses[member] == Excuse::None =>
+                if self.wiped == Some(member) && self.excuses[member] == Excuse::None =>
             {
-                if self.wiped == Some(member) && reason.contains(FULL) {
+                if reason.contains(FULL) {
                     // Its new device is already full. It learns that it is refused when it starts again.
                     self.crash(sim, member, false, now_ms);
                     return Ok(());
                 }
-                if self.wiped == Some(member) && !reason.contains(REFUSED) {
+                if !reason.contains(REFUSED) {
                     return Err(format!("{} lost its device and says: {reason}", NAMES[member]));
                 }
                 tracing::info!(reason, "gone for good");
@@ -324,8 +355,11 @@ impl Nemesis {
                 self.coverage.count("stops for a failed device");
                 self.crash(sim, member, true, now_ms);
             }
-            Some(Stop::Refused(reason)) if reason.contains(FULL) && self.is_unheard_of(member) => {
-                // It was just added, and has no space yet to create a log: it is restarted until it has.
+            Some(Stop::Refused(reason))
+                if reason.contains(FULL)
+                    && (self.is_unheard_of(member) || self.rotten == Some(member)) =>
+            {
+                // It was just added or repairs its log, and has no space yet to create a log: it is restarted until it has.
                 self.crash(sim, member, false, now_ms);
             }
             Some(Stop::Refused(reason)) => {
@@ -377,6 +411,10 @@ impl Nemesis {
                 self.newest_rots(sim, victim, &lacking, now_ms);
             }
             End::Deaf => self.deaf = None,
+            End::Sickness(sickness, member) => sickness.end(sim, &self.machines, member),
+            End::AllSlow(added_ms) => {
+                self.machines.iter().for_each(|machine| machine.add_to_syncs(-added_ms));
+            }
         }
     }
 

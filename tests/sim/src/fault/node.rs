@@ -76,6 +76,8 @@ impl Nemesis {
     pub(super) fn start(&mut self, sim: &mut Sim<'_>, member: usize) {
         if !self.gone[member] && std::mem::take(&mut self.down[member]) {
             self.coverage.count("restarts");
+            // The damage of a log takes effect only now, and its repair moves leadership.
+            self.strikes += u64::from(self.rotten == Some(member));
             sim.bounce(NAMES[member]);
         }
     }

@@ -14,7 +14,7 @@ use crate::machine::{Image, Machine};
 /// The remaining steps.
 #[derive(Clone, Debug)]
 pub(super) struct SetBack {
-    victim: usize,
+    pub(super) victim: usize,
     leader: usize,
     /// Taken when the third member was cut off.
     image: Image,

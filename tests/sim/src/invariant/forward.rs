@@ -19,7 +19,8 @@ impl Invariant for Forward {
             let Some(before) = self.last.insert(glance.member, glance.clone()) else { continue };
             let same_life = before.life == glance.life;
             let went_back = [
-                ("term", glance.term < before.term),
+                // A term in which only this member stood for election is lost with its log.
+                ("term", glance.term < before.term && glance.repairs == before.repairs),
                 ("applied index", same_life && glance.applied < before.applied),
                 ("revision", same_life && glance.revision < before.revision),
                 ("compaction mark", same_life && glance.compacted < before.compacted),

@@ -70,6 +70,8 @@ pub struct Glance {
     pub id: u64,
     /// How often it was started.
     pub life: u64,
+    /// How often it has repaired its log.
+    pub repairs: u64,
     /// Its term.
     pub term: u64,
     /// Whether it leads this term, as far as it can know.
@@ -171,6 +173,7 @@ mod tests {
             member,
             id: member as u64 + 1,
             life: 1,
+            repairs: 0,
             term: 1,
             leads: false,
             applied: 1,

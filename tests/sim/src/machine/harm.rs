@@ -1,17 +1,35 @@
-//! Faults of a machine: its disk, its checkpoints, its clock and its power.
+//! Faults of a machine: its disk, its checkpoints, its peer port, its clock and its power.
 
 use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
 
 use kvd_core::checkpoint::mem::Fault;
 use kvd_member::stores::mem::MemStores;
-use kvd_storage::fs::{Lie, Operation, SimDisk};
+use kvd_storage::datadir::MarkerFiles;
+use kvd_storage::fs::{Disk as _, Lie, Operation, SimDisk};
 
-use super::Machine;
+use super::{DATA_DIR, Machine};
 use crate::net::NAMES;
 
 /// Selects the files that have the log's entries.
 const SEGMENTS: &str = ".seg";
+
+/// The folder of the log.
+const WAL: &str = "member/wal";
+
+/// The files that a fault of a device affects; the log may have a device of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// Only the log.
+    Log,
+    /// Only the checkpoints.
+    Checkpoints,
+    /// Both.
+    Both,
+}
 
 /// The contents of a machine's disk and stores at one moment.
 #[derive(Clone)]
@@ -45,9 +63,33 @@ impl Machine {
         self.state().sync_ms = sync_ms;
     }
 
-    /// Ends the faults of disk and clock.
-    pub fn heal(&self) {
+    /// From now on, each sync takes this many milliseconds longer; a negative number takes that back.
+    pub fn add_to_syncs(&self, added_ms: i64) {
         let mut state = self.state();
+        state.added_ms = state.added_ms.saturating_add_signed(added_ms);
+    }
+
+    /// No sync ends before this simulated time. A stall cannot be ended earlier.
+    pub fn stall_disk(&self, part: Part, until: Duration) {
+        let mut state = self.state();
+        if part != Part::Checkpoints {
+            state.log_stalls_until = state.log_stalls_until.max(until);
+        }
+        if part != Part::Log {
+            state.checkpoints_stall_until = state.checkpoints_stall_until.max(until);
+        }
+    }
+
+    /// From now on, its peer port swallows the calls of these hosts, and of no others. Its own calls get their responses.
+    pub fn swallow_calls(&self, callers: Vec<IpAddr>) {
+        self.gate.swallow(callers);
+    }
+
+    /// Ends the faults of disk, peer port and clock.
+    pub fn heal(&self) {
+        self.swallow_calls(Vec::new());
+        let mut state = self.state();
+        state.added_ms = 0;
         state.sync_ms = self.flags.sync_ms;
         state.clock.drift_us = 0;
         state.disk.set_capacity(None);
@@ -88,6 +130,26 @@ impl Machine {
     /// The same in the newest part of its log.
     pub fn rot_newest(&self, seed: u64) -> bool {
         self.state().disk.rot_newest(SEGMENTS, seed).is_some()
+    }
+
+    /// The folder of the log is deleted; false if the member has not served yet, because it would look like a new one.
+    /// Its host must not run.
+    pub fn lose_log(&self) -> bool {
+        let disk = self.state().disk.clone();
+        let markers = MarkerFiles::new(Arc::new(disk.clone()), DATA_DIR.as_ref()).read();
+        let has_served = markers.is_ok_and(|markers| markers.log_inside && !markers.founding);
+        // A deletion that a later power cut undoes is a fault too.
+        has_served && disk.remove_dir_all(Path::new(WAL)).is_ok()
+    }
+
+    /// The oldest segment of the log is cut in half; false if there is none. Its host must not run.
+    pub fn cut_log(&self) -> bool {
+        let disk = self.state().disk.clone();
+        let names = disk.list(Path::new(WAL)).unwrap_or_default();
+        let oldest = names.iter().find(|name| name.ends_with(SEGMENTS));
+        oldest.map(|name| Path::new(WAL).join(name)).is_some_and(|path| {
+            disk.file_len(&path).and_then(|length| disk.truncate(&path, length / 2)).is_ok()
+        })
     }
 
     /// Everything is lost, as after a replacement of the device. Its host must not run.

@@ -12,7 +12,7 @@ use kvd_core::members::Rules;
 use kvd_core::state::{Options as StateOptions, State as StoredState};
 use kvd_member::Dialer;
 use kvd_member::config::{MemberConfig, NodeLimits, World};
-use kvd_member::fatal::FatalSignal;
+use kvd_member::fatal::{FatalSignal, Restart};
 use kvd_member::lifecycle::{self, Identified, Ids, InitialCluster, Misfit, Refusal, StartError};
 use kvd_member::node::Node;
 use kvd_member::stores::LiveState;
@@ -73,7 +73,10 @@ impl Machine {
         };
         tokio::select! {
             biased;
-            reason = fatal.raised() => Stop::Fatal(reason.to_string()),
+            reason = fatal.raised() => match reason.is::<Restart>() {
+                true => Stop::Again,
+                false => Stop::Fatal(reason.to_string()),
+            },
             stop = served => stop,
         }
     }
@@ -96,22 +99,22 @@ impl Machine {
         let config = self.config(identified.ids.members.clone());
         let (acceptor, _) = self.both_ends();
         let guard = Guard::new(Endpoint::Peer, acceptor, false, TlsMeters::default());
-        let bind = async |urls: Vec<String>| {
+        let bind = async |net: SimNet, urls: Vec<String>| {
             let url = Url::parse(&urls[0]).map_err(|e| text(&e))?;
-            Port::bind(&SimNet, &url, &guard).await.map_err(|e| text(&e))
+            Port::bind(&net, &url, &guard).await.map_err(|e| text(&e))
         };
-        let peers = bind(self.peer_url(self.index)).await?;
-        let clients = bind(url(self.index, CLIENT_PORT)).await?;
+        let peers = bind(SimNet(self.gate.clone()), self.peer_url(self.index)).await?;
+        let clients = bind(SimNet::default(), url(self.index, CLIENT_PORT)).await?;
         let (world, seed) = self.world(&data_dir, fatal, shutdown).map_err(|e| text(&e))?;
         let state = StoredState::open(world.stores.live(), StateOptions::DEFAULT);
         let state = state.map_err(|e| text(&e))?;
         let live = LiveState { state, broken: self.state().broken.clone() };
         let starting = lifecycle::open(identified, config, world, live).map_err(|e| text(&e))?;
-        self.state().log = Some(starting.log());
+        self.state().log = starting.opened_log();
         let router = kvd::peer::router(Arc::clone(&starting.peer_side));
         let limits = ConnectionLimits::of_peers();
         tokio::spawn(listen::serve(peers, router, shutdown.clone(), limits));
-        let node = starting.start().await.map_err(|e| text(&e))?;
+        let node = starting.start(watch::Sender::default()).await.map_err(|e| text(&e))?;
         let metrics = Arc::new(Metrics::new(
             NAMES[self.index],
             "3.6.0",
@@ -146,7 +149,7 @@ impl Machine {
     }
 
     fn dialer(&self) -> Dialer {
-        Dialer::new(Arc::new(SimNet), self.both_ends().1)
+        Dialer::new(Arc::new(SimNet::default()), self.both_ends().1)
     }
 
     /// Its `--initial-…` flags. Ids follow from the index instead of a hash, so that logs are easy to read.
@@ -215,6 +218,10 @@ impl Machine {
                 state_sample_entries: self.flags.sample_entries,
                 state_compare_interval: Duration::from_millis(self.flags.compare_ms),
                 ends_watches: true,
+                // In some clusters one member does not. The others convert its plain values, and as the leader it
+                // removes dictionaries that are in use.
+                compresses: self.index > 0 || self.flags.snapshot_count.is_multiple_of(2),
+                compression_poll: Duration::from_secs(1),
             },
             rules: Rules { strict: true, learners_max: 1 },
             snapshot_count: self.flags.snapshot_count,
@@ -233,9 +240,10 @@ impl Machine {
         state.lives += 1;
         let seed = state.rng.random();
         let mut random = StdRng::seed_from_u64(seed);
-        let slow = Arc::clone(&self.state);
+        let (slow, stalled) = (Arc::clone(&self.state), Arc::clone(&self.state));
         let disk = Arc::clone(data_dir.disk());
         let (room, space) = watch_space(&disk)?;
+        let measured = Arc::clone(&room);
         let world = World {
             clients: tokio::runtime::Handle::current(),
             traces: Traces::default(),
@@ -245,10 +253,12 @@ impl Machine {
             disk,
             wal: data_dir.wal().to_owned(),
             sync_delay: Arc::new(move || sync_delay(&slow)),
+            checkpoint_delay: Arc::new(move || checkpoint_delay(&stalled)),
             segment_bytes: SEGMENT_BYTES,
             markers: data_dir.markers(),
             stores: Arc::new(state.stores.clone()),
             space,
+            free_bytes: Arc::new(move || measured.free_bytes()),
             room: Arc::new(move |bytes| room.make_room(bytes).unwrap_or(false)),
             random: Arc::new(Mutex::new(move || random.random())),
             fatal: fatal.clone(),
@@ -291,4 +301,10 @@ fn sync_delay(state: &Mutex<MachineState>) -> Duration {
     let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
     let most = state.sync_ms;
     Duration::from_millis(state.rng.random_range(0..=most))
+        + state.added_delay(state.log_stalls_until)
+}
+
+fn checkpoint_delay(state: &Mutex<MachineState>) -> Duration {
+    let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+    state.added_delay(state.checkpoints_stall_until)
 }

@@ -134,7 +134,15 @@ impl World {
             false => {
                 let (lease, prev_kv, ignore_value, ignore_lease) =
                     (LeaseId(0), false, false, false);
-                Command::Put(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
+                Command::Put(Put {
+                    key,
+                    value,
+                    lease,
+                    prev_kv,
+                    ignore_value,
+                    ignore_lease,
+                    compressed: None,
+                })
             }
         }
     }

@@ -69,10 +69,11 @@ fn a_member_starts_with_a_torn_frame() {
         let leader = scene.leader();
         let follower = (leader + 1) % NAMES.len();
         scene.machines[follower].cut_power_at_next_sync(seed);
-        scene.put_value(leader, "v".repeat(8000)).expect("two members are a quorum");
+        scene.put_large(leader).expect("two members are a quorum");
         scene.until("the power fails", |machines| machines[follower].cut().is_some());
         scene.restart(follower, None);
         scene.until("all serve", |machines| machines.iter().all(serves));
+        assert_eq!(scene.machines[follower].repairs(), 0, "a torn frame is no damage");
     }
     scene.ensure_all_is_well();
 }

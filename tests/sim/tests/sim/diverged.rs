@@ -68,6 +68,8 @@ fn who_cannot_hand_over_at_once_does_later() {
         scene.pause(true);
         let leader = scene.leader();
         let victim = (leader + 1) % NAMES.len();
+        let term = |scene: &Scene| scene.machines[leader].glance().expect("the member runs").term;
+        let before = term(&scene);
         scene.forge(victim, FORGED);
         scene.until_sampled(victim);
         scene.pass(Duration::from_millis(25 * round));
@@ -79,14 +81,15 @@ fn who_cannot_hand_over_at_once_does_later() {
         });
         scene.until("it knows", |machines| is_fenced(&machines[victim]));
         scene.distance(victim, Duration::from_millis(1));
-        let led = scene.leader() == victim;
         scene.pause(false);
         scene.write_some();
         assert_ne!(scene.leader(), victim);
-        led
+        // It leads too briefly to be asked, but its election and its successor's each take a term.
+        term(&scene) >= before + 2
     };
-    // In one of these rounds, it has not heard from any member yet.
-    assert!((4..12).filter(|round| leads_fenced(*round)).count() > 1, "it never led by then");
+    // In about half of the rounds, the leader already knows of the wrong state, and refuses the move.
+    let mut led = (4..12).cycle().take(64).filter(|round| leads_fenced(*round));
+    assert!(led.nth(1).is_some(), "it never led by then");
 }
 
 /// The power fails during the rebuild: it starts again, and the wrong state is never used.

@@ -205,3 +205,23 @@ fn one_that_is_to_move_is_reached_until_it_does() {
     }
     scene.ensure_all_is_well();
 }
+
+/// A lease that an entry has just renewed needs no further entry, but a quorum must still confirm the leader.
+#[test]
+fn a_leader_that_is_cut_off_renews_no_lease() {
+    let mut scene = Scene::new(15);
+    let leader = scene.leader();
+    let client = move || LeaseClient::new(channel(NAMES[leader], CLIENT_PORT));
+    let renew = async move || {
+        let requests = futures_util::stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
+        let mut answers = client().lease_keep_alive(requests).await.ok()?.into_inner();
+        Some(answers.message().await.ok()??.ttl)
+    };
+    let grant = pb::LeaseGrantRequest { ttl: 60, id: 7 };
+    scene.ask(async move { client().lease_grant(grant).await }).expect("all are well");
+    assert_eq!(scene.ask(async move { renew().await }), Some(60));
+    for other in others_than(leader) {
+        scene.sim.partition(NAMES[leader], NAMES[other]);
+    }
+    assert_eq!(scene.ask(async move { renew().await }), None);
+}

@@ -15,9 +15,11 @@ use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::lease_client::LeaseClient;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvd_proto::etcdserverpb::watch_client::WatchClient;
-use kvd_sim::machine::{CLIENT_PORT, Flags, Gained, Leaves, Machine, id};
+use kvd_sim::machine::{CLIENT_PORT, Flags, Gained, Leaves, Machine, Stop, id};
 use kvd_sim::net::NAMES as ALL_NAMES;
 use kvd_sim::net::channel;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 use turmoil::{Builder, Sim};
@@ -96,16 +98,7 @@ impl Scene {
         let machines: Vec<Machine> = (0..NAMES.len())
             .map(|index| Machine::new(index, flags, Gained::default(), seed + 100))
             .collect();
-        for (machine, name) in machines.iter().zip(NAMES) {
-            let machine = machine.clone();
-            sim.host(*name, move || {
-                let machine = machine.clone();
-                async move {
-                    machine.run().await;
-                    Ok(())
-                }
-            });
-        }
+        machines.iter().for_each(|machine| machine.start_in(&mut sim));
         let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let pause = Arc::new(AtomicBool::new(false));
         let writer = (Arc::clone(&written), Arc::clone(&pause), Arc::clone(&stop));
@@ -142,6 +135,11 @@ impl Scene {
 
     fn step(&mut self) {
         self.sim.step().expect("no host fails");
+        for member in 0..self.machines.len() {
+            if self.machines[member].stopped() == Some(Stop::Again) {
+                self.restart(member, None);
+            }
+        }
         for machine in &self.machines {
             let may_stop = machine.leaves() == Leaves::Yes;
             assert!(may_stop || machine.stopped().is_none(), "{:?}", machine.stopped());
@@ -253,13 +251,19 @@ impl Scene {
     }
 
     pub(super) fn put(&mut self, member: usize) -> Result<(), Status> {
-        self.put_value(member, "more".to_owned())
+        self.put_value(member, "more".into())
     }
 
-    pub(super) fn put_value(&mut self, member: usize, value: String) -> Result<(), Status> {
+    /// Writes a value that cannot be compressed, so that its frame of the log has many sectors.
+    pub(super) fn put_large(&mut self, member: usize) -> Result<(), Status> {
+        let mut rng = StdRng::seed_from_u64(self.sim.elapsed().subsec_nanos().into());
+        self.put_value(member, (0..8000).map(|_| rng.random::<u8>()).collect())
+    }
+
+    fn put_value(&mut self, member: usize, value: Bytes) -> Result<(), Status> {
         self.ask(async move {
             let mut client = KvClient::new(channel(NAMES[member], CLIENT_PORT));
-            client.put(put("k/0", &value)).await.map(|_answer| ())
+            client.put(pb::PutRequest { value, ..put("k/0", "") }).await.map(|_answer| ())
         })
     }
 

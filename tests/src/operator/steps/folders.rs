@@ -16,7 +16,7 @@ use crate::operator::site::{Ended, Site};
 const WRITES_BETWEEN: u64 = 100;
 
 /// A member's current data directory.
-fn data_dir(site: &Site, at: usize) -> anyhow::Result<PathBuf> {
+pub(super) fn data_dir(site: &Site, at: usize) -> anyhow::Result<PathBuf> {
     let given = flags::value(site.member(at).arguments(), "data-dir");
     Ok(given.context("a data directory")?.into())
 }
@@ -28,7 +28,7 @@ fn beside(folder: &Path, what: &str) -> PathBuf {
     folder.with_extension(format!("{what}{number}"))
 }
 
-fn copy(from: &Path, to: &Path, runs: bool) -> anyhow::Result<()> {
+pub(super) fn copy(from: &Path, to: &Path, runs: bool) -> anyhow::Result<()> {
     let copied = Command::new("cp").arg("-a").args([from, to]).output()?;
     // A running member may remove files while they are copied.
     ensure!(runs || copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));

@@ -6,6 +6,7 @@ mod joins;
 mod members;
 mod processes;
 mod quota;
+mod sickness;
 
 use super::plan::{Kind, Step};
 use super::site::{Ended, Site};
@@ -44,5 +45,11 @@ pub(super) fn take(site: &mut Site, step: &Step) -> anyhow::Result<Ended> {
         Kind::Restore => disaster::restore(site, step, true),
         Kind::RestoreSame => disaster::restore(site, step, false),
         Kind::FillQuota => quota::fill(site),
+        Kind::FreezeDisk => sickness::freeze_disk(site, step),
+        Kind::FillDisk => sickness::fill_disk(site, step),
+        Kind::SwallowCalls => sickness::swallow_calls(site, step),
+        // etcd cannot repair a log.
+        Kind::DamageLog if site.is_etcd => members::remove_first(site, step),
+        Kind::DamageLog => sickness::damage_log(site, step),
     }
 }

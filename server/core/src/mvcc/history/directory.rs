@@ -3,14 +3,14 @@
 //! After a merge, empty slots remain before the new block's slot, with its first change, until the next cleanup.
 //! Removing them at once would move all slots after them, and the writer would wait for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::checkpoint::BlockId;
-use crate::ids::ChangeId;
+use crate::ids::{ChangeId, Index};
 use crate::outcome::Fatal;
 
-/// One sealed block: 32 bytes.
+/// One sealed block: 40 bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub(super) id: BlockId,
@@ -20,9 +20,39 @@ pub(super) struct Slot {
     pub(super) dead: u16,
     /// A checkpoint has a row with its dead records.
     pub(super) has_row: bool,
+    /// Bytes that compression saves; zero only for a block with plain values.
+    saved: u32,
+    /// The dictionary of its value; zero for none.
+    dictionary: Index,
 }
 
 impl Slot {
+    /// For a block with so many plain records, which are all alive.
+    pub(super) fn plain(id: BlockId, records: usize) -> Self {
+        let records = u8::try_from(records).expect("a block holds 16 records at most");
+        Self { id, records, dead: 0, has_row: false, saved: 0, dictionary: Index(0) }
+    }
+
+    /// For a block with one compressed record, which is alive.
+    pub(super) fn compressed(
+        id: BlockId,
+        plain_bytes: usize,
+        stored_bytes: usize,
+        dictionary: Option<Index>,
+    ) -> Self {
+        let saved = u32::try_from(plain_bytes.saturating_sub(stored_bytes)).unwrap_or(u32::MAX);
+        Self {
+            saved: saved.max(1),
+            dictionary: dictionary.unwrap_or(Index(0)),
+            ..Self::plain(id, 1)
+        }
+    }
+
+    /// The same block with these dead records.
+    pub(super) fn with_dead(self, dead: u16) -> Self {
+        Self { dead, ..self }
+    }
+
     pub(super) fn is_dead(&self) -> bool {
         self.living() == 0
     }
@@ -44,6 +74,50 @@ pub(super) struct Directory {
     slots: Vec<Slot>,
     /// First changes of the blocks whose marks changed since the last checkpoint.
     dirty: BTreeSet<ChangeId>,
+    /// Whether a merge has left empty slots.
+    has_empty: bool,
+    sums: Sums,
+}
+
+/// Sums over the blocks that are alive, so that a checkpoint need not walk through millions of slots.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sums {
+    pub(super) blocks: u64,
+    /// The blocks that also have dead records.
+    pub(super) marked_blocks: u64,
+    /// The records that are alive.
+    pub(super) records: u64,
+    /// Bytes that compression saves.
+    pub(super) saved_bytes: u64,
+    /// The number of blocks for each dictionary that is in use.
+    pub(super) uses: BTreeMap<Index, u64>,
+}
+
+impl Sums {
+    fn add(&mut self, slot: &Slot) {
+        self.count(slot, |sum, part| *sum += part);
+    }
+
+    fn remove(&mut self, slot: &Slot) {
+        self.count(slot, |sum, part| *sum -= part);
+    }
+
+    fn count(&mut self, slot: &Slot, change: impl Fn(&mut u64, u64)) {
+        if slot.is_dead() {
+            return;
+        }
+        change(&mut self.blocks, 1);
+        change(&mut self.marked_blocks, (slot.dead != 0).into());
+        change(&mut self.records, slot.living().into());
+        change(&mut self.saved_bytes, slot.saved.into());
+        if slot.dictionary != Index(0) {
+            let uses = self.uses.entry(slot.dictionary).or_default();
+            change(uses, 1);
+            if *uses == 0 {
+                self.uses.remove(&slot.dictionary);
+            }
+        }
+    }
 }
 
 impl Directory {
@@ -52,7 +126,19 @@ impl Directory {
         if slot.dead != 0 {
             self.dirty.insert(slot.id.first);
         }
+        self.sums.add(&slot);
         self.slots.push(slot);
+    }
+
+    pub(super) fn sums(&self) -> &Sums {
+        &self.sums
+    }
+
+    /// Whether [`Self::sums`] is the sum over all slots.
+    pub(super) fn is_counted(&self) -> bool {
+        let mut sums = Sums::default();
+        self.slots.iter().for_each(|slot| sums.add(slot));
+        sums == self.sums
     }
 
     pub(super) fn slots(&self) -> &[Slot] {
@@ -78,7 +164,9 @@ impl Directory {
         if place >= slot.records || slot.dead & mark != 0 {
             return Err(broken());
         }
+        self.sums.remove(slot);
         slot.dead |= mark;
+        self.sums.add(slot);
         self.dirty.insert(slot.id.first);
         Ok(())
     }
@@ -88,12 +176,15 @@ impl Directory {
         self.dirty.len()
     }
 
-    /// Blocks whose marks changed since the last call, in order. This walks through all slots once: compaction marks
+    /// Blocks whose marks changed since the last call, in order. This walks through the slots once: compaction marks
     /// tens of thousands of blocks, and looking up each would hold up the writer.
     pub(super) fn take_dirty(&mut self) -> impl Iterator<Item = &mut Slot> {
+        let position = |change: Option<&ChangeId>| self.position(*change?);
+        let from = position(self.dirty.first()).unwrap_or(0);
+        let end = position(self.dirty.last()).map_or(0, |last| last + 1);
         let mut dirty = std::mem::take(&mut self.dirty).into_iter().peekable();
         // Empty slots come before the block whose first change they share.
-        self.slots.iter_mut().filter(|slot| slot.records > 0).filter(move |slot| {
+        self.slots[from..end].iter_mut().filter(|slot| slot.records > 0).filter(move |slot| {
             while dirty.next_if(|first| *first < slot.id.first).is_some() {}
             dirty.next_if_eq(&slot.id.first).is_some()
         })
@@ -107,7 +198,10 @@ impl Directory {
         assert!(new.len() <= old.len(), "fewer records need no more blocks");
         let replaced = self.slots[old.clone()].to_vec();
         let (empty, rest) = self.slots[old].split_at_mut(replaced.len() - new.len());
-        empty.fill(Slot { records: 0, ..new[0] });
+        replaced.iter().for_each(|slot| self.sums.remove(slot));
+        new.iter().for_each(|slot| self.sums.add(slot));
+        self.has_empty |= !empty.is_empty();
+        empty.fill(Slot::plain(new[0].id, 0));
         rest.copy_from_slice(new);
         let dirty = &mut self.dirty;
         let is_kept =
@@ -136,6 +230,9 @@ impl Directory {
     /// Removes the blocks in `gone`, given in order, of which none has a live record, and all empty slots. This walks
     /// through all slots once, however many there are to remove, because the writer waits for it.
     pub(super) fn remove(&mut self, gone: &[BlockId]) {
+        if !std::mem::take(&mut self.has_empty) && gone.is_empty() {
+            return;
+        }
         let mut gone = gone.iter().peekable();
         self.slots.retain(|slot| {
             while gone.next_if(|id| **id < slot.id).is_some() {}

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::directory::Slot;
-use super::{History, Parts, decode_block};
+use super::{History, Parts};
 use crate::checkpoint::{BlockId, Table};
 use crate::codec::{encode_change_key, encode_marks};
+use crate::compression::Dictionaries;
 use crate::ids::ChangeId;
-use crate::mvcc::block::Block;
+use crate::mvcc::block::{Block, Stored};
 use crate::outcome::Fatal;
 
 /// The part of a checkpoint that contains history.
@@ -20,13 +21,13 @@ pub(crate) struct HistoryPart {
     pub(crate) freed: Vec<Vec<BlockId>>,
     /// Number of blocks that the checkpoint covers.
     pub(crate) block_count: u64,
-    /// Number of rows of [`Table::Dead`] that it covers.
+    /// Number of rows of [`Table::Dead`] and [`Table::Retired`] that it covers.
     pub(crate) row_count: u64,
 }
 
 impl History {
     /// Seals the open block, and returns the changes since the last call for the checkpoint with that sequence.
-    pub(crate) fn checkpoint(&self, sequence: u64) -> HistoryPart {
+    pub(crate) fn checkpoint(&self, sequence: u64, dictionaries: &Dictionaries) -> HistoryPart {
         let mut parts = self.parts_mut();
         let parts = &mut *parts;
         assert_eq!(
@@ -68,14 +69,17 @@ impl History {
         parts.directory.remove(&unwritten);
         freed.sort_unstable();
         part.freed = parts.directory.runs(&freed);
-        for slot in parts.directory.slots().iter().filter(|slot| !slot.is_dead()) {
-            part.block_count += 1;
-            part.row_count += u64::from(slot.dead != 0);
-            if slot.id.sequence == sequence {
-                let block = &parts.sealed[&slot.id.first];
-                part.blocks.push((slot.id, block.bytes().clone()));
+        for (first, block) in &parts.sealed {
+            let id = BlockId { first: *first, sequence };
+            // The others belong to a checkpoint that is not durable yet.
+            if parts.directory.position_of(id).is_some() {
+                part.blocks.push((id, block.bytes().clone()));
             }
         }
+        let sums = parts.directory.sums();
+        (part.block_count, part.row_count) = (sums.blocks, sums.marked_blocks);
+        part.row_count +=
+            parts.dictionaries.checkpoint(sequence, dictionaries, &sums.uses, &mut part.rows);
         parts.freed.insert(sequence, freed);
         part
     }
@@ -91,6 +95,7 @@ impl History {
         let parts = &mut *parts;
         let later = parts.freed.split_off(&(sequence + 1));
         let freed = std::mem::replace(&mut parts.freed, later);
+        parts.dictionaries.checkpointed(sequence);
         let mut cache = self.cache();
         let durable: Vec<BlockId> = parts
             .sealed
@@ -112,31 +117,38 @@ impl History {
         }
     }
 
-    /// Loads a block of the last checkpoint, with the marks of its dead records, and returns it. `later` more
-    /// blocks follow.
+    /// Loads a block of the last checkpoint, with the marks of its dead records. `later` more blocks follow.
     pub(crate) fn recover(
         &self,
         id: BlockId,
-        bytes: Bytes,
+        block: &Stored,
         dead: u16,
         later: u64,
-    ) -> Result<Arc<Block>, Fatal> {
-        let block = Arc::new(decode_block(id, bytes)?);
+    ) -> Result<(), Fatal> {
         let mut parts = self.parts_mut();
         let last = parts.directory.slots().last().map(|slot| slot.id.first);
         if last >= Some(id.first) {
             return Err(Fatal::Store(format!("block {} is out of order", id.first)));
         }
-        let records =
-            u8::try_from(block.records().len()).expect("a block holds 16 records at most");
+        let mut slot = match block {
+            Stored::Plain(block) => {
+                self.cache().insert_before(id, block, later);
+                Slot::plain(id, block.records().len())
+            }
+            Stored::Compressed(block) => {
+                if block.dictionary().is_some_and(|it| !parts.dictionaries.known.contains(it)) {
+                    return Err(Fatal::Store(format!("block {} lacks its dictionary", id.first)));
+                }
+                Slot::compressed(id, block.plain_bytes(), block.bytes().len(), block.dictionary())
+            }
+        };
         let marked = 16 - dead.leading_zeros();
-        if marked > u32::from(records) {
+        if marked > u32::from(slot.records) {
             return Err(Fatal::Store(format!("marks of block {} exceed it", id.first)));
         }
-        parts.directory.push(Slot { id, records, dead, has_row: dead != 0 });
-        drop(parts);
-        self.cache().insert_before(id, &block, later);
-        Ok(block)
+        slot.has_row = dead != 0;
+        parts.directory.push(slot.with_dead(dead));
+        Ok(())
     }
 
     /// Loading is complete: the loaded data need not be written again.
@@ -168,17 +180,15 @@ impl History {
     /// Number of live records.
     pub(crate) fn live_records(&self) -> u64 {
         let parts = self.parts();
-        let sealed = parts.directory.slots().iter();
-        let sealed: u64 =
-            sealed.map(|slot| u64::from(slot.records) - u64::from(slot.dead.count_ones())).sum();
-        sealed + parts.open.len() as u64 - u64::from(parts.open_dead.count_ones())
+        parts.directory.sums().records + parts.open.len() as u64
+            - u64::from(parts.open_dead.count_ones())
     }
 }
 
 impl Parts {
     fn drop_sealed(&mut self, first: ChangeId) -> Option<Arc<Block>> {
         let block = self.sealed.remove(&first)?;
-        self.sealed_bytes -= block.bytes().len() as u64;
+        self.sealed_bytes -= block.content_bytes() as u64;
         Some(block)
     }
 }

@@ -28,6 +28,7 @@ use crate::outcome::Fatal;
 pub struct Sparse {
     blocks: VecDeque<(BlockId, Option<Arc<Block>>)>,
     last: ChangeId,
+    origin: Arc<()>,
 }
 
 impl Sparse {
@@ -51,14 +52,17 @@ impl History {
             let block = if slot.is_dead() { None } else { self.read(slot.id)? };
             blocks.push_back((slot.id, block));
         }
-        Ok(Some(Sparse { blocks, last }))
+        Ok(Some(Sparse { blocks, last, origin: Arc::clone(&self.origin) }))
     }
 
     /// Replaces sparse blocks by packed ones. Returns the records whose position in their block has changed, with the
     /// new position. Blocks that changed too much since they were read stay as they are.
     pub(crate) fn merge(&self, mut sparse: Sparse) -> Result<Vec<(Record, u8)>, Fatal> {
-        let mut parts = self.parts_mut();
         let mut moved = Vec::new();
+        if !Arc::ptr_eq(&sparse.origin, &self.origin) {
+            return Ok(moved);
+        }
+        let mut parts = self.parts_mut();
         while let Some((id, _)) = sparse.blocks.front() {
             let Some(begin) = parts.directory.position_of(*id) else {
                 sparse.blocks.pop_front();
@@ -122,13 +126,9 @@ impl Parts {
     fn replace(&mut self, old: Range<usize>, records: &[Record], moved: &mut Vec<(Record, u8)>) {
         let mut new = Vec::new();
         for records in pack(records) {
-            let block = Arc::new(Block::seal(records));
-            let id = BlockId { first: block.first(), sequence: self.sequence };
-            let count = u8::try_from(records.len()).expect("a block holds 16 records at most");
-            new.push(Slot { id, records: count, dead: 0, has_row: false });
-            self.sealed_bytes += block.bytes().len() as u64;
+            let block = Block::seal(records);
             moved.extend(block.records().iter().cloned().zip(0..));
-            self.sealed.insert(id.first, block);
+            new.push(self.hold(block, None));
         }
         self.replaced.extend(self.directory.replace(old, &new));
     }

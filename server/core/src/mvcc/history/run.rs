@@ -1,9 +1,13 @@
 //! Reads all of history from its beginning to its end: many neighbouring blocks at once, which costs little more than
 //! reading one. The cache is left alone, because it would lose the blocks that clients read.
 
-use super::{Access, History, Parts, Piece, ReadError, decode_block};
+use std::sync::Arc;
+
+use super::dictionaries::Known;
+use super::{Access, History, Parts, Piece, ReadError};
 use crate::checkpoint::{BlockId, StoreError};
 use crate::ids::ChangeId;
+use crate::mvcc::block::{Block, Stored};
 use crate::mvcc::record::Record;
 use crate::outcome::Fatal;
 
@@ -24,6 +28,21 @@ pub struct Run {
     pub blocks: usize,
 }
 
+type Found = Vec<(Option<BlockId>, Stored)>;
+
+/// The same as blocks, whose values are still compressed. The first block can begin before the run.
+#[derive(Debug)]
+pub(crate) struct StoredRun {
+    /// Blocks in order, with their ids if they came from the store.
+    pub(crate) stored: Found,
+    /// Decompresses them.
+    pub(crate) known: Known,
+    /// See [`Run`].
+    pub(crate) next: Option<ChangeId>,
+    /// See [`Run`].
+    pub(crate) blocks: usize,
+}
+
 impl History {
     /// The next records from a change on, from about this many blocks. They include those that compaction has
     /// removed from the index.
@@ -33,16 +52,36 @@ impl History {
         blocks: usize,
         access: Access,
     ) -> Result<Run, ReadError> {
+        let StoredRun { stored, known, next, blocks } = self.stored_run(from, blocks, access)?;
+        let mut records = Vec::new();
+        for (_, block) in &stored {
+            records.extend(
+                known.open(block)?.records().iter().filter(|it| it.change >= from).cloned(),
+            );
+        }
+        Ok(Run { records, next, blocks })
+    }
+
+    /// Like [`Self::run`], without decompressing.
+    pub(crate) fn stored_run(
+        &self,
+        from: ChangeId,
+        blocks: usize,
+        access: Access,
+    ) -> Result<StoredRun, ReadError> {
         let mut gone = None;
         loop {
-            let (pieces, next) = self.parts().pieces(from, blocks);
-            match self.records(pieces, access)? {
-                Ok(mut records) => {
-                    records.retain(|record| record.change >= from);
-                    let bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
+            let ((pieces, next), known) = {
+                let parts = self.parts();
+                (parts.pieces(from, blocks), parts.dictionaries.known.clone())
+            };
+            match self.stored(pieces, access)? {
+                Ok(stored) => {
+                    let summaries = stored.iter().flat_map(|(_, block)| block.summaries());
+                    let bytes: usize = summaries.map(|summary| summary.plain_bytes()).sum();
                     let fitting = blocks * RUN_BYTES / bytes.max(1);
                     let blocks = fitting.clamp(1, (2 * blocks).min(RUN_BLOCKS_MAX));
-                    return Ok(Run { records, next, blocks });
+                    return Ok(StoredRun { stored, known, next, blocks });
                 }
                 // The block was freed meanwhile: its live records are in another one now.
                 Err(id) if gone.replace(id) != Some(id) => {}
@@ -51,34 +90,37 @@ impl History {
         }
     }
 
-    /// The records of these pieces, or the first block that is no longer there.
-    fn records(
+    /// The blocks of these pieces, or the first block that is no longer there.
+    fn stored(
         &self,
         pieces: Vec<Piece>,
         access: Access,
-    ) -> Result<Result<Vec<Record>, BlockId>, ReadError> {
-        let stored = pieces.iter().filter_map(|piece| match piece {
+    ) -> Result<Result<Found, BlockId>, ReadError> {
+        let ids = pieces.iter().filter_map(|piece| match piece {
             Piece::Stored(id) => Some(*id),
             _ => None,
         });
-        let stored: Vec<BlockId> = stored.collect();
-        if !stored.is_empty() && access == Access::Memory {
+        let ids: Vec<BlockId> = ids.collect();
+        if !ids.is_empty() && access == Access::Memory {
             return Err(ReadError::Miss);
         }
-        let mut blocks =
-            self.store.some_blocks(&stored).map_err(StoreError::into_fatal)?.into_iter();
-        let mut records = Vec::new();
+        let mut read = self.store.some_blocks(&ids).map_err(StoreError::into_fatal)?.into_iter();
+        let mut stored = Vec::with_capacity(pieces.len());
         for piece in pieces {
-            match piece {
-                Piece::Open(open) => records.extend(open),
-                Piece::Sealed(block) => records.extend_from_slice(block.records()),
-                Piece::Stored(id) => match blocks.next().flatten() {
-                    Some(bytes) => records.extend_from_slice(decode_block(id, bytes)?.records()),
+            stored.push(match piece {
+                Piece::Open(open) => (None, Stored::Plain(Arc::new(Block::seal(&open)))),
+                Piece::Sealed(block) if block.is_compressed() => {
+                    let decoded = Stored::decode(block.bytes().clone());
+                    (None, decoded.map_err(|error| Fatal::Invariant(error.to_string()))?)
+                }
+                Piece::Sealed(block) => (None, Stored::Plain(block)),
+                Piece::Stored(id) => match read.next().flatten() {
+                    Some(bytes) => (Some(id), Stored::decode_as(id, bytes)?),
                     None => return Ok(Err(id)),
                 },
-            }
+            });
         }
-        Ok(Ok(records))
+        Ok(Ok(stored))
     }
 }
 

@@ -4,10 +4,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Access, History, Parts, ReadError, RecordLocation, decode_block};
+use super::{Access, History, Parts, ReadError, RecordLocation};
 use crate::checkpoint::{BlockId, StoreError};
 use crate::ids::ChangeId;
-use crate::mvcc::block::Block;
+use crate::mvcc::block::{Block, Stored};
 use crate::mvcc::record::Record;
 
 /// Blocks by their ids, in order; `None` for a block that was freed.
@@ -66,11 +66,12 @@ impl History {
         if access == Access::Memory {
             return Err(ReadError::Miss);
         }
+        let known = self.known();
         let mut read =
             self.store.some_blocks(&missing).map_err(StoreError::into_fatal)?.into_iter();
         for (id, block) in blocks.iter_mut().filter(|(_, block)| block.is_none()) {
             let Some(bytes) = read.next().flatten() else { continue };
-            let decoded = Arc::new(decode_block(*id, bytes)?);
+            let decoded = known.open(&Stored::decode_as(*id, bytes)?)?;
             self.cache().insert_missed(*id, Arc::clone(&decoded));
             *block = Some(decoded);
         }

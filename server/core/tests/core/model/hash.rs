@@ -54,7 +54,7 @@ impl Model {
 }
 
 /// A record's value; a tombstone has only the key.
-fn record(change: &Event) -> Vec<u8> {
+pub(crate) fn record(change: &Event) -> Vec<u8> {
     match change.kind {
         EventKind::Put => wire(&change.kv),
         EventKind::Delete => wire(&KeyValue { key: change.kv.key.clone(), ..KeyValue::default() }),

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use kvd_core::command::{
     AlarmChange, AlarmKind, Command, Compact, Compare, CompareOperator, CompareTarget, DeleteRange,
-    LeaseExpire, LeaseGrant, LeaseRemaining, LeaseRenew, LeaseRevoke, Put, RangeQuery, Remaining,
-    RevisionFilter, SortOrder, SortTarget, Txn, TxnOp,
+    LeaseExpire, LeaseGrant, LeaseRemaining, LeaseRenew, LeaseRevoke, Limits, Put, QuotaChange,
+    RangeQuery, Remaining, RevisionFilter, Scope, SortOrder, SortTarget, Txn, TxnOp, UNLIMITED,
 };
 use kvd_core::ids::{Index, LeaseId, MemberId, Revision};
 use kvd_core::range::KeyRange;
@@ -31,6 +31,8 @@ pub(crate) enum Read {
 pub(crate) enum Step {
     /// Commits a command; both members apply it.
     Commit(Command),
+    /// The following commands are this user's, or the cluster's own.
+    User(Option<&'static str>),
     /// Commits an entry without a command.
     Blank,
     /// Reads. With `held` it reads from the kept View, if there is one.
@@ -73,6 +75,31 @@ pub(crate) fn step() -> BoxedStrategy<Step> {
             .prop_map(|(replica, full_once)| Step::Write { replica, full_once }),
         1 => replica().prop_map(|replica| Step::Crash { replica }),
         1 => replica().prop_map(|replica| Step::Check { replica }),
+    ]
+    .boxed()
+}
+
+/// The users of histories with quotas.
+pub(crate) const USERS: [&str; 2] = ["root", "other"];
+
+/// The same steps, with quotas and users.
+pub(crate) fn step_with_quotas() -> BoxedStrategy<Step> {
+    let user = || proptest::sample::select(USERS.to_vec());
+    let prefixes = proptest::sample::select(vec![&b""[..], b"a", b"a\0", b"b", b"b\xff", b"\xff"]);
+    let scope = prop_oneof![
+        prefixes.prop_map(|prefix| Scope::Prefix(Bytes::from_static(prefix))),
+        user().prop_map(|user| Scope::User(user.to_owned())),
+    ];
+    let limit = |most: u64| proptest::option::of(prop_oneof![3 => 0..most, 1 => Just(UNLIMITED)]);
+    let change =
+        (scope, limit(400), limit(5), 0..5).prop_map(|(scope, bytes, keys, kind)| match kind {
+            0 => QuotaChange::Remove(scope),
+            _ => QuotaChange::Set(scope, Limits { bytes, keys, rate: None }),
+        });
+    prop_oneof![
+        40 => step(),
+        2 => change.prop_map(|change| Step::Commit(Command::Quota(change))),
+        4 => proptest::option::weighted(0.8, user()).prop_map(Step::User),
     ]
     .boxed()
 }
@@ -126,6 +153,7 @@ fn put() -> BoxedStrategy<Put> {
             prev_kv,
             ignore_value,
             ignore_lease,
+            compressed: None,
         })
         .boxed()
 }

@@ -18,6 +18,7 @@ use kvd_core::outcome::{DeleteAnswer, PutAnswer, Rejection, Response};
 use kvd_core::range::KeyRange;
 
 use super::expect::TxnExpect;
+use super::quota::QuotaModel;
 
 /// A live key and the change that put it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +50,7 @@ pub(crate) struct Model {
     pub(crate) compacted: Option<i64>,
     pub(crate) leases: BTreeMap<LeaseId, Lease>,
     pub(crate) alarms: BTreeSet<(MemberId, AlarmKind)>,
+    pub(crate) quotas: QuotaModel,
 }
 
 /// The expected answer of a command.
@@ -89,6 +91,7 @@ impl Model {
             compacted: None,
             leases: BTreeMap::new(),
             alarms: BTreeSet::new(),
+            quotas: QuotaModel::default(),
         }
     }
 
@@ -192,6 +195,7 @@ impl Model {
                 | Command::LeaseRenew(_)
                 | Command::LeaseRemaining(_)
                 | Command::ReserveSeat(_)
+                | Command::Quota(_)
         );
         if write && raised(AlarmKind::Corrupt) {
             return Err(Rejection::Corrupt);
@@ -246,6 +250,7 @@ impl Model {
                 Response::None
             }
             Command::Alarm(change) => Response::Alarm(self.alarm(*change)),
+            Command::Quota(change) => self.quotas.change(change).map(|()| Response::None)?,
             _ => Response::None,
         })
     }

@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use kvd_core::codec::encode_proposal;
-use kvd_core::command::{Command, Entry, Proposal, RangeQuery, Txn};
+use kvd_core::command::{Actor, AuthChange, Command, Entry, Proposal, RangeQuery, Txn};
 use kvd_core::event::{Event, EventKind, KeyValue};
 use kvd_core::ids::{Index, LogId, MemberId, Revision, Term};
 use kvd_core::mvcc::txn::check_overlap;
@@ -17,7 +17,7 @@ use kvd_core::view::{Access, EncodedKvs, ReadError, View};
 
 use super::hash::wire_kvs;
 use super::member::Member;
-use super::steps::{Places, Read, Step};
+use super::steps::{Places, Read, Step, USERS};
 use super::store::{Lease, Model, Told};
 use super::txn::{accepted, accepted_branch};
 
@@ -33,6 +33,7 @@ pub(crate) struct World {
     members: [Member; 2],
     held: Option<(View, Model)>,
     taken: Vec<String>,
+    user: Option<&'static str>,
 }
 
 impl World {
@@ -44,7 +45,25 @@ impl World {
             members: [Member::new(true, 4096), Member::new(false, 0)],
             held: None,
             taken: Vec::new(),
+            user: None,
         }
+    }
+
+    /// The same with authentication, and users who may do everything.
+    pub(crate) fn with_users() -> Self {
+        let mut world = Self::new();
+        let mut change = |change| world.commit(Some(Command::Auth(change))).unwrap();
+        for user in USERS.map(str::to_owned) {
+            change(AuthChange::UserAdd { name: user.clone(), password: None });
+            change(AuthChange::UserGrant { user, role: "root".to_owned() });
+        }
+        change(AuthChange::Enable { token_key: "secret".into() });
+        world
+    }
+
+    /// Number of commands that a quota has refused.
+    pub(crate) fn refused_by_quotas(&self) -> usize {
+        self.applied.iter().filter(|it| matches!(it.outcome, Err(Rejection::QuotaFull(_)))).count()
     }
 
     /// Takes a step with the members and the model.
@@ -102,6 +121,11 @@ impl World {
     fn try_step(&mut self, step: &Step) -> Result<(), String> {
         match step {
             Step::Commit(command) => self.propose(command.clone()),
+            Step::User(user) => {
+                self.taken.push(format!("{step:?}"));
+                self.user = *user;
+                Ok(())
+            }
             Step::Blank => self.commit(None),
             Step::Read { replica, held, read } => self.read(*replica, *held, read.clone()),
             Step::Hold { replica } => {
@@ -149,14 +173,29 @@ impl World {
             None => format!("{index}: blank"),
         });
         let log_id = LogId { term: Term(1), node: MemberId(7), index: Index(index) };
-        let told = command.as_ref().map(|command| self.model.apply(index, command));
-        let proposal = command.map(|command| encode_proposal(&Proposal::internal(command)));
+        let told = command.as_ref().map(|command| self.tell(index, command));
+        let actor =
+            self.user.map(|user| Actor { user: user.into(), auth_revision: Actor::PRESENT });
+        let proposal = command.map(|command| Proposal { actor, ..Proposal::internal(command) });
+        let view = self.members[1].state.view();
+        let foreseen = proposal.as_ref().map(|it| either(|access| view.foresee(it, access)));
+        drop(view);
+        let proposal = proposal.as_ref().map(encode_proposal);
         let entry = Entry { log_id, proposal, membership: None };
         let [first, second] = &mut self.members;
         let applied = first.apply(&entry)?;
         let silent = second.apply(&entry)?;
         if let Some(told) = &told {
             compare(&applied, told, self.model.revision())?;
+        }
+        let is_full = |refusal: &Rejection| matches!(refusal, Rejection::QuotaFull(_));
+        let foreseen = foreseen.transpose()?.and_then(Result::err).filter(is_full);
+        let refused = applied.outcome.clone().err().filter(is_full);
+        agree(foreseen == refused, &refused, &foreseen)?;
+        let quotas = self.model.quotas();
+        for member in [&*first, &*second] {
+            let counted: Vec<_> = member.state.view().quotas().all().collect();
+            agree(quotas == counted, &quotas, &counted)?;
         }
         let said = |applied: &Applied| (applied.revision, applied.outcome.as_ref().err().cloned());
         let same = said(&applied) == said(&silent)
@@ -171,6 +210,28 @@ impl World {
         self.log.push(entry);
         self.applied.push(applied);
         Ok(())
+    }
+
+    /// Applies a command to the model, and takes it back if the result exceeds a quota.
+    fn tell(&mut self, index: u64, command: &Command) -> Told {
+        if self.model.quotas.is_empty() || matches!(command, Command::Quota(_)) {
+            return self.model.apply(index, command);
+        }
+        let before = self.model.clone();
+        let told = self.model.apply(index, command);
+        if !told.events.is_empty() {
+            let revision = self.model.revision();
+            self.model.quotas.wrote(revision, self.user);
+        }
+        let exceeded = self.model.exceeded_since(&before);
+        if exceeded.is_empty() {
+            return told;
+        }
+        self.model = before;
+        let view = self.members[0].state.view();
+        let ids = exceeded.iter().filter_map(|scope| view.quotas().id_of(scope));
+        let outcome = Err(ids.map(Rejection::QuotaFull).collect());
+        Told { outcome, events: Vec::new(), leases: Vec::new() }
     }
 
     fn read(&mut self, replica: usize, held: bool, mut read: Read) -> Result<(), String> {

@@ -5,6 +5,16 @@ use proptest::prelude::*;
 
 use super::*;
 
+#[test]
+fn a_majority_is_one_of_each_set_of_voters() {
+    let set = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<BTreeSet<_>>();
+    let side = [MemberId(2), MemberId(3)];
+    assert!(is_majority(&[set(&[1, 2, 3])], &side));
+    assert!(!is_majority(&[set(&[1, 2])], &side[..1]));
+    assert!(!is_majority(&[set(&[1, 2, 3]), set(&[1, 2, 3, 4])], &side));
+    assert!(!is_majority(&[], &[]));
+}
+
 /// A sample of the state with this number; equal numbers mean equal states.
 fn sample(index: u64, state: u64) -> Sample {
     let hash = StateHash { live: state, history: index };

@@ -13,7 +13,7 @@ use kvd_storage::datadir::Markers;
 
 use self::Fact::*;
 use super::super::error::Misfit;
-use super::super::facts::{Flags, RollCall, Search, StateFacts, Survivors};
+use super::super::facts::{Flags, RollCall, Search, StateFacts, Survivors, Wait};
 use super::*;
 
 /// The first row whose facts all hold gives the end of a start, as the beginning of its `Debug` text.
@@ -32,22 +32,31 @@ const TABLE: &[(&[Fact], &str)] = &[
     // Ids and markers.
     (&[FlagsMisfit],                            "Refuse(Misfit"),
     (&[MarkedRemoved, NotForced],               "Refuse(Removed"),
+    // A lost log: the member waits for the others, and then restarts for its repair.
+    (&[Waits, NoPeers],                         "Refuse(LogLost"),
+    (&[Waits, Forced],                          "Refuse(ForcedWithoutLog"),
+    (&[TwinResponds],                           "Refuse(Twin"),
+    (&[ToldRemoved],                            "Refuse(Removed"),
+    (&[DamagedLog],                             "Restart"),
+    (&[EmptyLog, NoVote, NoRepair, HasState],   "Restart"),
+    (&[EmptyLog, NoVote, NoRepair, Founded],    "Restart"),
+    (&[KnownByThisDisk, NoVote],                "Restart"),
     // An empty log.
-    (&[EmptyLog, NoVote, HasState],             "Refuse(LogMissing"),
-    (&[EmptyLog, StateNew, Used, OtherFlags],   "Refuse(OtherCluster"),
+    (&[EmptyLog, NoRepair, StateNew, Used, OtherFlags], "Refuse(OtherCluster"),
     (&[OtherProtocol],                          "Refuse(Protocol"),
     (&[GreetedAsRemoved],                       "Refuse(Removed"),
     (&[KnownByOtherDisk],                       "Refuse(Bootstrapped"),
-    (&[KnownByThisDisk, NoVote],                "Refuse(Bootstrapped"),
     // No usable state.
     (&[Diverged, Forced],                       "Refuse(NoState(Diverged"),
     (&[Diverged, NoPeers],                      "Refuse(NoState(Diverged"),
+    (&[Repairing, Searches, Forced],            "Refuse(NoState(LogLost"),
+    (&[Repairing, Searches, NoPeers],           "Refuse(NoState(LogLost"),
     (&[OwnStateUnusable, Forced],               "Refuse(NoState"),
     (&[OwnStateUnusable, NoPeers],              "Refuse(NoState"),
     (&[FetchSaysRemoved],                       "Refuse(Removed"),
     // State and log.
     (&[StateSaysRemoved],                       "Refuse(Removed"),
-    (&[LogLacksEntry, OwnState, NotForced],     "Refuse(LogLostEnd"),
+    (&[LogLacksEntry, OwnState, NotForced],     "Restart"),
     // --force-new-cluster.
     (&[Forced, QuorumRuns],                     "Refuse(QuorumRuns"),
     (&[Forced, NotAMember],                     "Refuse(Removed"),
@@ -87,17 +96,24 @@ enum Fact {
     MarkedRemoved, NotMarkedRemoved,
     Diverged, NotDiverged,
     Awaiting, NotAwaiting, AwaitedDamaged,
-    EmptyLog, WholeLog, PurgedLog,
+    Repairing, NoRepair,
+    EmptyLog, WholeLog, PurgedLog, DamagedLog,
     HasVote, NoVote,
     NoState, BrokenStore, HasState,
     OwnState, ReceivedState,
+    BeforeRepair, AfterRepair,
     StateSaysRemoved, StateSaysNothing,
     LogHasEntry, LogLacksEntry,
     OwnStateOpens, OwnStateUnusable,
     // The other members.
     FlagsFit, FlagsMisfit,
     Unknown, KnownByThisDisk, KnownByOtherDisk, GreetedAsRemoved, OtherProtocol,
+    // The member waits for a leader, and searches a state, only if the plan says so.
+    Waits,
+    Searches,
     Peers, NoPeers,
+    Commits, TwinResponds, ToldRemoved,
+    NewTerm, SameTermFirst, IsLearner,
     SentAtOnce, SentLate,
     FetchSaysRemoved, FetchSucceeds,
     QuorumLost, QuorumRuns, NotAMember,
@@ -228,6 +244,10 @@ fn after_the_lock(case: &mut Case) -> Plan {
     facts.owner = (directory != Empty).then_some(OWN);
     facts.markers.founding =
         directory == Unused || (directory == Used && case.is(Founding, Founded));
+    if case.pick(if directory == Used { &[Repairing, NoRepair] } else { &[NoRepair] }) == Repairing
+    {
+        facts.markers.repair = Some(Repair { entry: entry(APPLIED), is_set_aside: false });
+    }
     for _ in 0..30 {
         let step = plan(&facts);
         assert!(is_safe(&step, case, &facts), "{step:?} is not safe after {:?}", case.facts);
@@ -239,6 +259,17 @@ fn after_the_lock(case: &mut Case) -> Plan {
             Plan::Mark(Marker::Removed(removed)) => facts.markers.removed = removed,
             Plan::Mark(Marker::Awaited(awaited)) => facts.markers.awaited = awaited,
             Plan::Mark(Marker::Diverged(divergence)) => facts.markers.divergence = divergence,
+            Plan::Mark(Marker::Repair(repair)) => facts.markers.repair = repair,
+            Plan::EndTerm(ended) => end_term(ended, case, facts.wait.as_mut().unwrap()),
+            Plan::BeginLog => {
+                let opened = facts.opened.as_mut().unwrap();
+                (opened.last, opened.purged) =
+                    (Some(facts.state.applied), facts.state.applied.index);
+                case.facts
+                    .iter_mut()
+                    .filter(|fact| **fact == EmptyLog)
+                    .for_each(|fact| *fact = PurgedLog);
+            }
             Plan::RetryOwnState => {
                 facts.search.as_mut().unwrap().tried_own = true;
                 if case.is(OwnStateOpens, OwnStateUnusable) {
@@ -273,6 +304,9 @@ fn is_safe(step: &Plan, case: &Case, facts: &Facts) -> bool {
         (applied == purged || (applied > purged && facts.log_fits == Some(true)))
             && (!has(Diverged) || has(FetchSucceeds))
             && !facts.state.has_removal
+            && !has(Waits)
+            && facts.markers.repair.is_none()
+            && (!has(Repairing) || applied >= Index(APPLIED))
     };
     // With an empty log, it has asked whether its id is in use.
     let is_new = || has(EmptyLog) && (has(Unknown) || (has(KnownByThisDisk) && has(HasVote)));
@@ -291,8 +325,17 @@ fn is_safe(step: &Plan, case: &Case, facts: &Facts) -> bool {
         Plan::Identify(Identify::Abandon(_)) => has(Unused),
         Plan::Identify(Identify::Create(_) | Identify::Derive | Identify::Request) => !has(Used),
         Plan::DropLog => has(LogLacksEntry) && (!facts.state.is_own || has(Forced)),
+        // A log is given up only after an election without the member, and begun anew only with a state from after it.
+        Plan::Mark(Marker::Repair(Some(repair))) => {
+            has(Commits) && (has(IsLearner) || repair.entry.term > entry(LAST).term)
+        }
+        Plan::Identify(Identify::SetLogAside(_)) => has(Repairing),
+        Plan::BeginLog => has(Repairing) && facts.state.applied.index >= Index(APPLIED),
         // A wrong state is never opened, and only the majority's replaces it.
-        Plan::Open { discards_state, .. } => *discards_state == has(Diverged),
+        Plan::Open { discards_state, .. } => {
+            *discards_state == has(Diverged)
+                && facts.markers.repair.is_none_or(|it| it.is_set_aside)
+        }
         Plan::RetryOwnState => !has(Diverged),
         Plan::Fetch { only, .. } => only.is_some() == has(Diverged) && !has(Forced),
         Plan::Mark(Marker::Diverged(_)) => has(FetchSucceeds),
@@ -320,11 +363,24 @@ fn settle_ids(step: Identify, case: &mut Case, facts: &mut Facts) {
             facts.ids = Some(fits.then(|| ids(facts.flags.described)).ok_or(Misfit::NoResponse));
         }
         Identify::Abandon(_) => facts.owner = None,
+        Identify::SetLogAside(entry) => {
+            facts.markers.repair = Some(Repair { entry, is_set_aside: true });
+        }
         Identify::Create(ids) => {
             facts.owner = Some(Identity { cluster: ids.cluster_id, ..OWN });
             facts.markers.founding = true;
             facts.took_part = Some(false);
         }
+    }
+}
+
+/// The leader hands over. A member with a greater id may follow it in the same term.
+fn end_term(ended: LogId, case: &mut Case, wait: &mut Wait) {
+    let is_first = wait.first == Some(ended);
+    match case.pick(if is_first { &[NewTerm, SameTermFirst, IsLearner] } else { &[NewTerm] }) {
+        NewTerm => wait.newest = Some(LogId { term: Term(3), ..entry(LAST + 3) }),
+        SameTermFirst => wait.newest = Some(LogId { node: MemberId(3), ..entry(LAST + 2) }),
+        _ => wait.is_learner = true,
     }
 }
 
@@ -337,14 +393,18 @@ fn pick_state(case: &mut Case, is_replacement: bool) -> StateFacts {
 fn open(case: &mut Case, facts: &mut Facts) {
     // A member that has not taken part has at most the entry that founds its cluster.
     let (logs, stores): (&[Fact], &[Fact]) = match case.has(Used) {
-        true => (&[EmptyLog, WholeLog, PurgedLog], &[NoState, BrokenStore, HasState]),
+        true => (&[EmptyLog, WholeLog, PurgedLog, DamagedLog], &[NoState, BrokenStore, HasState]),
         false => (&[EmptyLog, WholeLog], &[NoState]),
     };
     let log = case.pick(logs);
     let store = case.pick(if case.has(Diverged) { &[NoState] } else { stores });
-    if store == HasState {
+    if store == HasState && case.has(Repairing) && case.is(BeforeRepair, AfterRepair) {
+        facts.state =
+            StateFacts { applied: entry(APPLIED - 1), is_own: true, ..Default::default() };
+    } else if store == HasState {
         facts.state = pick_state(case, false);
     }
+    facts.unopened = (log == DamagedLog).then(|| Loss::Damaged(String::new()));
     facts.opened = Some(Opened {
         last: (log != EmptyLog).then(|| entry(LAST)),
         purged: Index(if log == PurgedLog { PURGED } else { 0 }),
@@ -352,6 +412,12 @@ fn open(case: &mut Case, facts: &mut Facts) {
         checkpoint: (store == HasState).then_some(Index(APPLIED)),
         broken: (store == BrokenStore).then(|| "rotten".to_owned()),
     });
+}
+
+/// The number of members. A start that asks twice gets the same answer.
+fn pick_size(case: &mut Case) -> u64 {
+    let has_peers = case.has(Peers) || (!case.has(NoPeers) && case.is(Peers, NoPeers));
+    if has_peers { 3 } else { 1 }
 }
 
 fn learn(question: &Question, case: &mut Case, facts: &mut Facts) {
@@ -376,8 +442,24 @@ fn learn(question: &Question, case: &mut Case, facts: &mut Facts) {
             }
             facts.greetings = Some(vec![harmless, reply]);
         }
+        Question::Members(_) => {
+            case.pick(&[Waits]);
+            let members = members(pick_size(case));
+            facts.wait = Some(Wait { members, ..Wait::default() });
+        }
+        Question::Commit => {
+            let wait = facts.wait.as_mut().unwrap();
+            match case.pick(&[Commits, TwinResponds, ToldRemoved]) {
+                Commits => {
+                    (wait.first, wait.newest) = (Some(entry(LAST + 1)), Some(entry(LAST + 1)))
+                }
+                TwinResponds => wait.twin = Some(String::new()),
+                _ => wait.is_removed = true,
+            }
+        }
         Question::Sources(_) => {
-            let members = members(if case.is(Peers, NoPeers) { 3 } else { 1 });
+            case.pick(&[Searches]);
+            let members = members(pick_size(case));
             facts.search = Some(Search { members, ..Search::default() });
         }
         Question::LogFits => facts.log_fits = Some(case.is(LogHasEntry, LogLacksEntry)),

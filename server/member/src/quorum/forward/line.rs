@@ -1,4 +1,7 @@
 //! The proposals in flight to a leader on another member. They go there without a task of their own.
+//!
+//! If the connection fails while the leader stays, calls with tickets are sent once more on a new one. The leader accepts
+//! only one copy of each.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -11,26 +14,30 @@ use tokio::time::{Instant, timeout};
 use super::{Attempt, Failed, Handed, ToLeader, from_outcome, proposals};
 use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane, until};
-use crate::raft::Leadership;
+use crate::raft::{Leadership, Receipt, Receipts};
 
 /// Sends proposals to the leader, and passes its replies to their callers.
 pub(super) struct Line {
     to_leader: ToLeader,
     open: Option<Open>,
-    /// The requests on the open link, the oldest first.
-    sent: VecDeque<Sent>,
+    /// The calls without a reply, the oldest first. Without an open link, they wait for [`Self::mend`].
+    sent: VecDeque<Call>,
 }
 
 struct Open {
     leadership: Leadership,
     link: Link<ProposeRequest>,
-    /// Ready once another member leads, and this one had time for its last replies.
+    /// `None` if the leader's release ignores tickets.
+    receipts: Option<Receipts>,
+    /// Ready once another member leads, and no more replies are awaited from this one.
     lost: BoxFuture<'static, ()>,
 }
 
 /// The proposals of one request, whose callers wait.
-struct Sent {
+struct Call {
     together: Vec<Handed>,
+    receipt: Option<Receipt>,
+    is_repeated: bool,
     at: Instant,
 }
 
@@ -47,17 +54,16 @@ impl Line {
             tokio::spawn(former.drain());
             self.open = Open::connect(&self.to_leader, leadership).await;
         }
-        let Some(open) = &mut self.open else {
-            return self.to_leader.settle_later(together, Err(Failed::NotAppended));
+        let Some(open) = &self.open else {
+            return self.to_leader.settle_later(together, Err(Failed::NotAppended), None);
         };
-        let queued = open.link.send(ProposeRequest { proposals: proposals(&together) });
-        self.sent.push_back(Sent { together, at: Instant::now() });
-        if let Err(error) = queued {
-            self.close(error.into());
-        }
+        let receipt = open.receipts.as_ref().map(|it| it.issue(leadership, together.len()));
+        self.queue(Call { together, receipt, is_repeated: false, at: Instant::now() });
+        self.mend().await;
     }
 
     /// Sends proposals, and passes on the next reply. Never returns if there is nothing to do; may be dropped at any time.
+    /// [`Self::mend`] must follow when it returns.
     pub(super) async fn serve(&mut self) {
         let Some(Open { link, lost, .. }) = &mut self.open else { return pending().await };
         let limit = self.to_leader.timeout;
@@ -68,33 +74,77 @@ impl Line {
             () = lost => Err(CallError::Closed),
             () = until(deadline) => Err(CallError::Timeout(limit)),
         };
-        match reply {
+        let attempts = match reply {
             Ok(reply) => {
-                self.settle_oldest(Ok(reply.outcomes.into_iter().map(from_outcome).collect()))
+                self.to_leader.throttle.follow(reply.allotment);
+                Ok(reply.outcomes.into_iter().map(from_outcome).collect())
             }
-            Err(error) if error.had_no_effect() => self.settle_oldest(Err(error.into())),
-            Err(error) => self.close(error.into()),
+            Err(error) if error.had_no_effect() => Err(error.into()),
+            Err(_broken) => {
+                self.open = None;
+                return;
+            }
+        };
+        if let Some(oldest) = self.sent.pop_front() {
+            oldest.settle(&self.to_leader, attempts);
         }
+    }
+
+    /// If the link has failed, repeats or ends the calls that were on it.
+    pub(super) async fn mend(&mut self) {
+        while self.open.is_none() && !self.sent.is_empty() {
+            let leader = self.to_leader.raft.leader();
+            let (again, over): (Vec<_>, Vec<_>) =
+                self.sent.drain(..).partition(|call| call.may_be_repeated_to(leader));
+            over.into_iter().for_each(|call| call.give_up(&self.to_leader));
+            let Some(leadership) = leader.filter(|_| !again.is_empty()) else { return };
+            let open = Box::pin(Open::connect(&self.to_leader, leadership)).await;
+            self.open = open.filter(|open| open.receipts.is_some());
+            for call in again {
+                self.queue(Call { is_repeated: true, at: Instant::now(), ..call });
+            }
+        }
+    }
+
+    fn queue(&mut self, call: Call) {
+        let claim = call.receipt.as_ref().map(|receipt| receipt.claim(call.is_repeated));
+        let demands = call.together.iter().filter_map(|handed| handed.demand).collect();
+        let load = Some(self.to_leader.throttle.load(self.to_leader.raft.own_id(), demands));
+        let request = ProposeRequest { proposals: proposals(&call.together), load, claim };
+        self.sent.push_back(call);
+        self.open.take_if(|open| open.link.send(request).is_err());
     }
 
     async fn drain(mut self) {
         while !self.sent.is_empty() {
             self.serve().await;
+            self.mend().await;
         }
     }
+}
 
-    /// No more replies will come. The next proposals open another link.
-    fn close(&mut self, failed: Failed) {
-        self.open = None;
-        while !self.sent.is_empty() {
-            self.settle_oldest(Err(failed));
-        }
+impl Call {
+    fn may_be_repeated_to(&self, leader: Option<Leadership>) -> bool {
+        !self.is_repeated
+            && self.receipt.as_ref().is_some_and(|receipt| Some(receipt.leadership()) == leader)
+            && self.together.iter().any(|handed| !handed.answer.is_closed())
     }
 
-    fn settle_oldest(&mut self, attempts: Result<Vec<Attempt>, Failed>) {
-        if let Some(oldest) = self.sent.pop_front() {
-            self.to_leader.settle_later(oldest.together, attempts);
+    /// No reply will come.
+    fn give_up(self, to_leader: &ToLeader) {
+        to_leader.settle_later(self.together, Err(CallError::Closed.into()), self.receipt);
+    }
+
+    fn settle(self, to_leader: &ToLeader, mut attempts: Result<Vec<Attempt>, Failed>) {
+        if self.is_repeated {
+            // The refusal of this copy says nothing about the first one.
+            let if_applied = |attempt| match attempt {
+                applied @ Attempt::Applied(_) => applied,
+                _ => Attempt::Unknown,
+            };
+            attempts = Ok(attempts.unwrap_or_default().into_iter().map(if_applied).collect());
         }
+        to_leader.settle_later(self.together, attempts, self.receipt);
     }
 }
 
@@ -108,8 +158,10 @@ impl Open {
             opened = timeout(to_leader.timeout, opening) => opened.ok()?.ok()?,
             () = raft.superseded(leadership, Duration::ZERO) => return None,
         };
-        let last_word = to_leader.last_word;
+        let receipts = link.honors_claims().then(|| raft.receipts().clone());
+        // With tickets, the log shows the outcomes under the next leader.
+        let last_word = if receipts.is_some() { Duration::ZERO } else { to_leader.last_word };
         let lost = Box::pin(async move { raft.superseded(leadership, last_word).await });
-        Some(Self { leadership, link, lost })
+        Some(Self { leadership, link, receipts, lost })
     }
 }

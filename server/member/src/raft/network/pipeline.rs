@@ -199,7 +199,6 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let request = wire::to_append(request);
         let bytes = request.encoded_len() as u64;
-        self.network.meters.bytes.inc_by(bytes);
         // A large entry takes long on a slow line. If it were given up too early, it would be sent again for ever, and
         // all later writes would wait.
         let slow = Duration::from_millis(bytes / SLOW_LINE_BYTES_PER_MS);
@@ -211,9 +210,6 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
     /// The outcome of the oldest request; `None` if the next answer says the same and more.
     fn answered(&mut self, reply: AppendReply) -> Option<Answer> {
         let sent = self.under_way.answered()?;
-        if self.network.lane == Lane::Heartbeats {
-            self.network.meters.answered(sent.at.elapsed());
-        }
         let answer = match wire::from_append_reply(reply) {
             Ok(AppendEntriesResponse::Success) if self.under_way.is_repeated_by_next(&sent) => {
                 return None;

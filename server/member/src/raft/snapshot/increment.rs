@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::Meta;
+use kvd_core::compression::Dictionaries;
 use kvd_core::ids::Revision;
 use kvd_core::snapshot::history_after;
 use kvd_core::view::View;
@@ -49,8 +50,12 @@ pub(super) struct OwnHistory {
 
 impl OwnHistory {
     /// Adds the records of the next block.
-    pub(super) fn add(&mut self, block: &Bytes) -> Result<(), SnapshotError> {
-        self.hash = history_after(self.hash, block)?;
+    pub(super) fn add(
+        &mut self,
+        block: &Bytes,
+        dictionaries: &Dictionaries,
+    ) -> Result<(), SnapshotError> {
+        self.hash = history_after(self.hash, block, dictionaries)?;
         Ok(())
     }
 

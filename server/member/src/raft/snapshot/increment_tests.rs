@@ -19,6 +19,7 @@ fn state(values: &[&'static str]) -> State {
             prev_kv: false,
             ignore_value: false,
             ignore_lease: false,
+            compressed: None,
         };
         let log_id = LogId { term: Term(1), node: MemberId(1), index: Index(index) };
         let proposal = Some(encode_proposal(&Proposal::internal(Command::Put(put))));

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_core::snapshot::Capture;
 use kvd_core::view::{Access, ReadError};
@@ -118,7 +118,11 @@ impl Sender {
             base = ?capture.base(), "sending snapshot");
         let sent_bytes = Arc::clone(&until_it_arrived.transfer.sent_bytes);
         let pieces = self.pieces(*capture, Some(wire::to_ballot(vote)), sent_bytes);
-        let request = peers.request(target, ReceiverStream::new(pieces));
+        let sent = peers.meters().with(target).sent;
+        let pieces = ReceiverStream::new(pieces).inspect(move |piece| {
+            sent.inc_by(piece.data.len() as u64);
+        });
+        let request = peers.request(target, pieces);
         let reply = client.install_snapshot(request).await?;
         tracing::info!(%target, index = %meta.applied.index, "snapshot installed by the receiver");
         Ok(wire::from_ballot(reply.into_inner().vote)?)
@@ -130,7 +134,7 @@ impl Sender {
         capture: Capture,
     ) -> Pin<Box<dyn Stream<Item = Result<wire_peer::SnapshotChunk, Status>> + Send>> {
         let pieces = ReceiverStream::new(self.pieces(capture, None, Arc::default()));
-        Box::pin(futures_util::StreamExt::map(pieces, Ok))
+        Box::pin(pieces.map(Ok))
     }
 
     /// Reads the state piece by piece on a reader thread, at a limited rate, and counts the bytes sent.

@@ -113,7 +113,9 @@ async fn a_received_state_is_not_live_before_the_log_is_durable() {
     let stores = MemStores::new();
     let (durable, _noted) = mpsc::channel(4);
     let room = Arc::new(|_bytes| true);
-    let lane = CheckpointLane::new(threads, Arc::new(|| None), room, durable, FatalSignal::new());
+    let delay = Arc::new(Duration::default);
+    let lane =
+        CheckpointLane::new(threads, delay, Arc::new(|| None), room, durable, FatalSignal::new());
     lane.replace(stores.live()).unwrap();
     let send = Box::new(|_generation, _checkpoint| {});
     let fatal = Box::new(|reason| panic!("{reason}"));

@@ -8,6 +8,7 @@ use kvd_core::event::{Event, KeyValue};
 use kvd_core::ids::Revision;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::watch::encode_event;
+use prometheus_client::metrics::counter::Counter;
 
 use super::{Hub, ScanResult, Unreadable, Wanted, Watcher, WatcherKey, WatcherState};
 use crate::limits::{CATCH_UP_NEAR, CATCH_UP_REVISIONS, CATCH_UP_WATCHERS};
@@ -37,7 +38,7 @@ enum Previous {
 
 /// The result of an attempt to deliver a revision.
 pub(crate) enum Delivery {
-    /// This many responses were offered.
+    /// This many events were sent, to all watchers together.
     Sent(usize),
     /// Nothing was sent, because the previous values of these events must be looked up first.
     LookUp(Vec<usize>),
@@ -161,7 +162,7 @@ impl Hub {
                 behind.push(*key);
             }
         }
-        let count = class.live.len();
+        let count = (class.live.len() - behind.len()) * batch.events.len();
         for key in behind {
             self.fall_behind(key, revision);
         }
@@ -215,7 +216,9 @@ impl Hub {
     /// Gives another turn to watchers whose events could not be read.
     pub(crate) fn not_read(&mut self, wanted: impl Iterator<Item = (WatcherKey, Revision)>) {
         for (key, next) in wanted {
-            self.lagging.put(key, next, true);
+            if let Some(watcher) = self.watchers.get(&key) {
+                self.lagging.put(key, watcher.flow, next, true);
+            }
         }
     }
 
@@ -229,8 +232,8 @@ impl Hub {
     }
 
     /// Delivers what a scan found for one watcher. `current` is the store's revision during the scan; the response's
-    /// header states it.
-    pub(crate) fn deliver_scanned(&mut self, found: ScanResult, current: Revision) {
+    /// header states it. Adds the events that were sent to `sent`.
+    pub(crate) fn deliver_scanned(&mut self, found: ScanResult, current: Revision, sent: &Counter) {
         let key = found.watcher;
         // The watcher may have been cancelled meanwhile.
         let Some(watcher) = self.watchers.get_mut(&key) else { return };
@@ -247,7 +250,7 @@ impl Hub {
                 if stream.outbox.offer(Message::Compacted { id, mark }) {
                     watcher.state = WatcherState::Compacted;
                 } else {
-                    self.lagging.put(key, watcher.next, false);
+                    self.lagging.put(key, watcher.flow, watcher.next, false);
                 }
                 return;
             }
@@ -255,23 +258,24 @@ impl Hub {
         if let Some(batch) = found.events {
             if !batch.is_covered(&self.budget) {
                 // Its next turn waits for the memory.
-                return self.lagging.put(key, watcher.next, true);
+                return self.lagging.put(key, watcher.flow, watcher.next, true);
             }
-            let may_fragment = watcher.may_fragment;
+            let (may_fragment, count) = (watcher.may_fragment, batch.events.len());
             let events = Message::Events { id, revision: current, batch, may_fragment };
             if !stream.outbox.offer(events) {
                 // The watcher waits until the client takes messages, because this batch will not fit sooner.
-                self.lagging.put(key, watcher.next, false);
+                self.lagging.put(key, watcher.flow, watcher.next, false);
                 return;
             }
             watcher.is_active = true;
+            sent.inc_by(count as u64);
         }
         watcher.next = watcher.next.max(read.next());
         if watcher.next > self.revision {
             self.go_live(key);
         } else {
             let has_room = stream.outbox.has_room();
-            self.lagging.put(key, watcher.next, has_room);
+            self.lagging.put(key, watcher.flow, watcher.next, has_room);
         }
     }
 }

@@ -128,7 +128,7 @@ impl Model {
 
 pub(super) fn put(key: &Bytes, value: Bytes) -> Put {
     let (lease, prev_kv, ignore_value, ignore_lease) = (LeaseId(0), false, false, false);
-    Put { key: key.clone(), value, lease, prev_kv, ignore_value, ignore_lease }
+    Put { key: key.clone(), value, lease, prev_kv, ignore_value, ignore_lease, compressed: None }
 }
 
 pub(super) fn interest(range: KeyRange) -> Interest {

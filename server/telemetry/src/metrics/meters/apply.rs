@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::codec::command_name;
+use kvd_core::event::Changed;
 use kvd_core::lease::table::LeaseChange;
 use kvd_core::outcome::Applied;
 use prometheus_client::metrics::counter::Counter;
@@ -13,7 +14,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::hot::HotPrefixes;
-use super::{Stages, short_times};
+use super::{ReadMeters, Stages, short_times};
 
 type Operations = Family<[(&'static str, &'static str); 3], Histogram, fn() -> Histogram>;
 
@@ -28,7 +29,8 @@ pub struct ApplyMeters {
     stages: Stages,
     puts: Counter,
     deletes: Counter,
-    transactions: Counter,
+    reads: ReadMeters,
+    compacted: Counter,
     put_bytes: Gauge,
     granted: Counter,
     renewed: Counter,
@@ -38,7 +40,7 @@ pub struct ApplyMeters {
 }
 
 impl ApplyMeters {
-    pub(super) fn new(slow_after: Duration, stages: Stages) -> Self {
+    pub(super) fn new(slow_after: Duration, stages: Stages, reads: ReadMeters) -> Self {
         Self {
             slow_after,
             slow: Counter::default(),
@@ -47,7 +49,8 @@ impl ApplyMeters {
             stages,
             puts: Counter::default(),
             deletes: Counter::default(),
-            transactions: Counter::default(),
+            reads,
+            compacted: Counter::default(),
             put_bytes: Gauge::default(),
             granted: Counter::default(),
             renewed: Counter::default(),
@@ -66,14 +69,15 @@ impl ApplyMeters {
             let (index, took) = (applied.log_id.index.0, format!("{took:?}"));
             tracing::warn!(took, operation, index, "apply request took too long");
         }
-        self.puts.inc_by(applied.changed.puts);
-        self.put_bytes.inc_by(i64::try_from(applied.changed.put_bytes).unwrap_or(i64::MAX));
-        self.deletes.inc_by(applied.changed.deletes);
+        // As in etcd, these count operations, not keys.
+        let Changed { puts, put_bytes, delete_ops, compares, reads, .. } = applied.changed;
+        self.puts.inc_by(puts);
+        self.put_bytes.inc_by(i64::try_from(put_bytes).unwrap_or(i64::MAX));
+        self.deletes.inc_by(delete_ops);
+        self.reads.count(compares, 0);
+        self.reads.count(reads, puts + delete_ops);
         for event in &applied.events {
             self.hot.written(&event.kv.key);
-        }
-        if applied.changed.keys() > 1 {
-            self.transactions.inc();
         }
         for change in &applied.leases {
             match change {
@@ -87,6 +91,11 @@ impl ApplyMeters {
                 LeaseChange::Noted { .. } => {}
             }
         }
+    }
+
+    /// Counts records that a compaction has removed.
+    pub fn compacted(&self, records: u64) {
+        self.compacted.inc_by(records);
     }
 
     fn histogram(&mut self, operation: &'static str, success: bool) -> &Histogram {
@@ -109,8 +118,12 @@ impl ApplyMeters {
         let counters = [
             ("etcd_server_slow_apply", "Entries that took long to apply", &self.slow),
             ("etcd_mvcc_put", "Keys that were written", &self.puts),
-            ("etcd_mvcc_delete", "Keys that were deleted", &self.deletes),
-            ("etcd_mvcc_txn", "Entries that changed several keys", &self.transactions),
+            ("etcd_mvcc_delete", "Deletes of a key or a range", &self.deletes),
+            (
+                "etcd_debugging_mvcc_db_compaction_keys",
+                "Records removed by compaction",
+                &self.compacted,
+            ),
             ("etcd_debugging_lease_granted", "Leases that were granted", &self.granted),
             ("etcd_debugging_lease_renewed", "Renewals that went through the log", &self.renewed),
             ("etcd_debugging_lease_revoked", "Leases that were revoked or expired", &self.ended),

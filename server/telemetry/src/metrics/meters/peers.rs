@@ -19,18 +19,20 @@ pub struct PeerMeters {
     round_trip_seconds: Family<Label, Histogram, fn() -> Histogram>,
 }
 
-/// Figures of the traffic to one member.
+/// Figures of the traffic with one member.
 #[derive(Clone, Debug)]
-pub struct SentMeters {
-    /// Bytes of entries and heartbeats.
-    pub bytes: Counter,
+pub struct Traffic {
+    /// Bytes of messages and snapshots to it.
+    pub sent: Counter,
+    /// Bytes of messages and snapshots from it.
+    pub received: Counter,
     /// Calls without an answer.
     pub failures: Counter,
     round_trip_seconds: Histogram,
 }
 
-impl SentMeters {
-    /// Records the round trip of a heartbeat.
+impl Traffic {
+    /// Records the round trip of a probe.
     pub fn answered(&self, took: Duration) {
         self.round_trip_seconds.observe(took.as_secs_f64());
     }
@@ -52,40 +54,36 @@ impl Default for PeerMeters {
 }
 
 impl PeerMeters {
-    /// The figures of the traffic to this member.
-    pub fn to(&self, member: MemberId) -> SentMeters {
+    /// The figures of the traffic with this member.
+    pub fn with(&self, member: MemberId) -> Traffic {
         let label = [("To", member.to_string())];
-        SentMeters {
-            bytes: self.sent_bytes.get_or_create(&label).clone(),
+        Traffic {
+            sent: self.sent_bytes.get_or_create(&label).clone(),
+            received: self.received_bytes.get_or_create(&[("From", member.to_string())]).clone(),
             failures: self.failures.get_or_create(&label).clone(),
             round_trip_seconds: self.round_trip_seconds.get_or_create(&label).clone(),
         }
     }
 
-    /// Counter of bytes of entries and heartbeats received from this member.
-    pub fn from(&self, member: MemberId) -> Counter {
-        self.received_bytes.get_or_create(&[("From", member.to_string())]).clone()
-    }
-
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "etcd_network_peer_sent_bytes",
-            "Bytes of entries and heartbeats sent to a member",
+            "Bytes of messages and snapshots sent to a member",
             self.sent_bytes.clone(),
         );
         registry.register(
             "etcd_network_peer_received_bytes",
-            "Bytes of entries and heartbeats received from a member",
+            "Bytes of messages and snapshots received from a member",
             self.received_bytes.clone(),
         );
         registry.register(
             "etcd_network_peer_sent_failures",
-            "Entries and heartbeats that a member did not answer",
+            "Entries, heartbeats and probes that a member did not answer",
             self.failures.clone(),
         );
         registry.register(
             "etcd_network_peer_round_trip_time_seconds",
-            "Seconds until a member answered a heartbeat",
+            "Seconds until a member answered a probe",
             self.round_trip_seconds.clone(),
         );
     }

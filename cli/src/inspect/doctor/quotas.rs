@@ -1,0 +1,63 @@
+//! Findings about the quotas of prefixes and users.
+
+use kvd_client::Client;
+use kvd_client::proto::quota::{Quota, QuotaListRequest};
+
+use super::{Finding, advice, problem};
+use crate::output::quota::named;
+
+/// Part of a limit from which a quota is nearly full, in percent.
+const NEARLY_FULL: u128 = 80;
+
+/// Part from which it counts as full. Bytes rarely reach their limit, because the write that would pass it is refused.
+const FULL: u128 = 95;
+
+/// Only root may list quotas, and only kvd has them; in other cases there is no finding.
+pub(super) async fn examine(client: &Client) -> Vec<Finding> {
+    let quotas = client.quota_list(QuotaListRequest {}).await.unwrap_or_default().quotas;
+    quotas.iter().flat_map(findings).collect()
+}
+
+fn findings(quota: &Quota) -> impl Iterator<Item = Finding> {
+    let limits = quota.limits.unwrap_or_default();
+    let name = named(&quota.scope.clone().unwrap_or_default());
+    let resources = [
+        ("bytes", quota.used_bytes, limits.bytes, "delete keys and run `kvctl compaction`"),
+        ("keys", quota.used_keys, limits.keys, "delete keys"),
+    ];
+    resources.into_iter().filter_map(move |(what, used, limit, remedy)| {
+        // A limit of zero is meant to refuse everything.
+        let percent = (100 * u128::from(used)).checked_div(limit?.into())?;
+        let kind = if percent >= FULL { problem } else { advice };
+        (percent >= NEARLY_FULL).then(|| {
+            kind(
+                format!("the quota for {name} has used {percent} % of its {what}"),
+                format!("{remedy}, or raise the limit with `kvctl quota set --{what}`"),
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_client::proto::quota::Limits;
+
+    use super::*;
+
+    #[test]
+    fn a_quota_is_advice_before_it_is_a_problem() {
+        for (used_keys, keys, expected) in [
+            (79, Some(100), None),
+            (80, Some(100), Some(false)),
+            (95, Some(100), Some(true)),
+            (500, Some(100), Some(true)),
+            (500, Some(0), None),
+            (500, None, None),
+        ] {
+            let limits = Some(Limits { keys, ..Limits::default() });
+            let quota = Quota { used_keys, limits, ..Quota::default() };
+            let found = findings(&quota).next().map(|finding| finding.is_problem);
+            assert_eq!(found, expected, "{quota:?}");
+        }
+    }
+}

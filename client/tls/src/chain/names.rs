@@ -1,0 +1,226 @@
+//! The names for which an authority may vouch (`nameConstraints`), as Go compares them.
+
+use std::net::IpAddr;
+
+use x509_parser::asn1_rs::{Any, Class, FromDer as _};
+use x509_parser::prelude::GeneralName;
+
+use crate::certificate::address;
+
+/// The names for which an authority may vouch.
+#[derive(Debug, Default)]
+pub(super) struct Constraints<'a> {
+    permitted: Vec<GeneralName<'a>>,
+    excluded: Vec<GeneralName<'a>>,
+}
+
+/// The result for one name.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Allowed,
+    /// Go cannot compare the name, but no constraint is about its kind.
+    Malformed,
+    /// The name, as text.
+    Refused(String),
+}
+
+impl<'a> Constraints<'a> {
+    /// Reads the extension; `None` if it is malformed. The parser of certificates would drop malformed parts.
+    pub(super) fn read(value: &'a [u8]) -> Option<Self> {
+        let mut read = Self::default();
+        for list in elements(Any::from_der(value).ok()?.1.data)? {
+            let names = match (list.class(), list.tag().0) {
+                (Class::ContextSpecific, 0) => &mut read.permitted,
+                (Class::ContextSpecific, 1) => &mut read.excluded,
+                _ => return None,
+            };
+            for subtree in elements(list.data)? {
+                names.push(GeneralName::from_der(subtree.data).ok()?.1);
+            }
+        }
+        (read.all().next().is_some() && read.all().all(is_constraint)).then_some(read)
+    }
+
+    /// Whether all are about kinds of names that are compared.
+    pub(super) fn are_understood(&self) -> bool {
+        self.all().all(is_understood)
+    }
+
+    pub(super) fn judge(&self, name: &GeneralName<'_>) -> Verdict {
+        let Some(kind) = kind_of(name) else { return Verdict::Allowed };
+        let text = match name {
+            GeneralName::RFC822Name(text) | GeneralName::DNSName(text) | GeneralName::URI(text) => {
+                (*text).to_owned()
+            }
+            GeneralName::IPAddress(bytes) if let Some(address) = address(bytes) => {
+                address.to_string()
+            }
+            _ => "a malformed name".to_owned(),
+        };
+        let of_kind = |constraint: &&GeneralName<'_>| kind_of(constraint) == Some(kind);
+        let mut permitted = self.permitted.iter().filter(of_kind).peekable();
+        let mut excluded = self.excluded.iter().filter(of_kind).peekable();
+        let is_open = permitted.peek().is_none();
+        if !is_comparable(name) {
+            return if is_open && excluded.peek().is_none() {
+                Verdict::Malformed
+            } else {
+                Verdict::Refused(text)
+            };
+        }
+        let is_permitted =
+            is_open || permitted.any(|constraint| covers(constraint, name, is_within));
+        match is_permitted && !excluded.any(|constraint| covers(constraint, name, may_be_within)) {
+            true => Verdict::Allowed,
+            false => Verdict::Refused(text),
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &GeneralName<'a>> {
+        self.permitted.iter().chain(&self.excluded)
+    }
+}
+
+/// The values that follow each other in these bytes.
+fn elements(mut bytes: &[u8]) -> Option<Vec<Any<'_>>> {
+    let mut all = Vec::new();
+    while !bytes.is_empty() {
+        let (rest, element) = Any::from_der(bytes).ok()?;
+        all.push(element);
+        bytes = rest;
+    }
+    Some(all)
+}
+
+/// The tag of a name, if its kind is compared.
+fn kind_of(name: &GeneralName<'_>) -> Option<u32> {
+    match name {
+        GeneralName::RFC822Name(_) => Some(1),
+        GeneralName::DNSName(_) => Some(2),
+        GeneralName::URI(_) => Some(6),
+        GeneralName::IPAddress(_) => Some(7),
+        GeneralName::Invalid(tag, _) => Some(tag.0).filter(|tag| [1, 2, 6].contains(tag)),
+        _ => None,
+    }
+}
+
+/// Whether names of this kind are compared.
+pub(super) fn is_understood(name: &GeneralName<'_>) -> bool {
+    kind_of(name).is_some()
+}
+
+/// Whether Go refuses a certificate for this name, even without constraints.
+pub(super) fn is_malformed(name: &GeneralName<'_>) -> bool {
+    match name {
+        GeneralName::RFC822Name(text) | GeneralName::DNSName(text) => !text.is_ascii(),
+        GeneralName::URI(text) => {
+            !text.is_ascii() || host_of(text).is_some_and(|host| !is_domain(host))
+        }
+        GeneralName::IPAddress(bytes) => address(bytes).is_none(),
+        other => is_understood(other),
+    }
+}
+
+fn is_constraint(name: &GeneralName<'_>) -> bool {
+    let is_suffix = |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
+    match name {
+        GeneralName::RFC822Name(text) if text.contains('@') => mailbox(text).is_some(),
+        GeneralName::RFC822Name(text) | GeneralName::DNSName(text) => is_suffix(text),
+        GeneralName::URI(text) => is_suffix(text) && text.parse::<IpAddr>().is_err(),
+        GeneralName::IPAddress(bytes) => {
+            let mask = bytes[bytes.len() / 2..]
+                .iter()
+                .fold(0, |all: u128, byte| all << 8 | u128::from(!byte));
+            matches!(bytes.len(), 8 | 32) && mask & mask.wrapping_add(1) == 0
+        }
+        other => !is_understood(other),
+    }
+}
+
+fn is_comparable(name: &GeneralName<'_>) -> bool {
+    match name {
+        GeneralName::RFC822Name(text) => mailbox(text).is_some(),
+        GeneralName::DNSName(text) => is_domain(text),
+        GeneralName::URI(text) => host_of(text).is_some_and(|host| {
+            !host.is_empty()
+                && is_domain(host)
+                && !host.starts_with('[')
+                && host.parse::<IpAddr>().is_err()
+        }),
+        other => !is_malformed(other),
+    }
+}
+
+/// Whether a constraint applies to a name. `within` compares a host with a domain.
+fn covers(
+    constraint: &GeneralName<'_>,
+    name: &GeneralName<'_>,
+    within: fn(&str, &str) -> bool,
+) -> bool {
+    match (constraint, name) {
+        (GeneralName::DNSName(domain), GeneralName::DNSName(host)) => within(host, domain),
+        (GeneralName::URI(domain), GeneralName::URI(uri)) => {
+            host_of(uri).is_some_and(|host| within(host, domain))
+        }
+        (GeneralName::RFC822Name(constraint), GeneralName::RFC822Name(name)) => mailbox(name)
+            .is_some_and(|(user, host)| match mailbox(constraint) {
+                Some((only, domain)) => user == only && host.eq_ignore_ascii_case(domain),
+                None => within(host, constraint),
+            }),
+        (GeneralName::IPAddress(constraint), GeneralName::IPAddress(name)) => {
+            let (network, mask) = constraint.split_at(constraint.len() / 2);
+            let mut bytes = name.iter().zip(network).zip(mask);
+            name.len() == mask.len()
+                && bytes.all(|((own, network), mask)| (own ^ network) & mask == 0)
+        }
+        _ => false,
+    }
+}
+
+/// Whether a host is this domain or below it. A domain that begins with a dot means only the hosts below it.
+fn is_within(host: &str, domain: &str) -> bool {
+    let (host, domain) = (host.to_ascii_lowercase(), domain.to_ascii_lowercase());
+    let before = host.strip_suffix(&domain);
+    before.is_some_and(|before| {
+        before.is_empty() || before.ends_with('.') || domain.is_empty() || domain.starts_with('.')
+    })
+}
+
+/// The same, or the host is a wildcard that stands for the domain, among others.
+fn may_be_within(host: &str, domain: &str) -> bool {
+    let parents = host.split_once('.').zip(domain.split_once('.'));
+    is_within(host, domain)
+        || host.starts_with('*')
+            && parents.is_some_and(|((_, own), (_, other))| own.eq_ignore_ascii_case(other))
+}
+
+fn is_domain(text: &str) -> bool {
+    text.is_empty()
+        || text
+            .split('.')
+            .all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
+}
+
+/// The user and the host of a mail address.
+fn mailbox(text: &str) -> Option<(&str, &str)> {
+    let (user, host) = text.rsplit_once('@')?;
+    let quoted = user.strip_prefix('"').and_then(|user| user.strip_suffix('"'));
+    let is_plain = !user.is_empty()
+        && is_domain(user)
+        && !user.contains(|letter| "\"(),:;<>@[]".contains(letter));
+    Some((quoted.or(is_plain.then_some(user))?, host)).filter(|_| is_domain(host))
+}
+
+/// The host of a URI, without its port.
+fn host_of(uri: &str) -> Option<&str> {
+    let (before, rest) = uri.split_once("//")?;
+    if !(before.is_empty()
+        || before.strip_suffix(':').is_some_and(|scheme| !scheme.contains([':', '/', '?', '#'])))
+    {
+        return None;
+    }
+    let host = rest.split(['/', '?', '#']).next()?.rsplit('@').next()?;
+    let port =
+        host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
+    Some(port.map_or(host, |(host, _)| host))
+}

@@ -1,0 +1,111 @@
+//! Verifies every value in the store, and compresses the large ones that are still plain: those of earlier releases, and
+//! those that came from a snapshot file.
+//!
+//! As in a merge, blocks are read and compressed on a thread that may block, and replaced by the writer. The next
+//! checkpoint writes the new blocks and frees the old ones, all or nothing.
+
+use std::sync::Arc;
+
+use super::run::StoredRun;
+use super::{Access, History, ReadError};
+use crate::checkpoint::BlockId;
+use crate::compression::{Compressor, Dictionaries, Dictionary};
+use crate::ids::ChangeId;
+use crate::mvcc::block::{Block, Stored};
+use crate::mvcc::record::Record;
+
+/// The result of one step.
+#[derive(Debug)]
+pub struct Scrubbed {
+    /// Blocks that should be replaced, if there are any.
+    pub converted: Option<Converted>,
+    /// Plain bytes that were verified.
+    pub bytes: usize,
+    /// The first change of the next step; `None` after the last one.
+    pub next: Option<ChangeId>,
+    /// The number of blocks to read next.
+    pub blocks: usize,
+}
+
+/// Compressed copies of plain blocks.
+#[derive(Debug)]
+pub struct Converted {
+    copies: Vec<Replacement>,
+    origin: Arc<()>,
+}
+
+#[derive(Debug)]
+struct Replacement {
+    of: BlockId,
+    block: Block,
+    /// An entry may remove it before the block is replaced.
+    dictionary: Option<Arc<Dictionary>>,
+}
+
+impl History {
+    /// Verifies about this many blocks from a change on. With a compressor, it also converts them.
+    pub(crate) fn scrub(
+        &self,
+        from: ChangeId,
+        blocks: usize,
+        compressor: Option<&Compressor>,
+        dictionaries: &Dictionaries,
+    ) -> Result<Scrubbed, ReadError> {
+        let StoredRun { stored, known, next, blocks } =
+            self.stored_run(from, blocks, Access::Disk)?;
+        let (mut copies, mut bytes) = (Vec::new(), 0);
+        for (id, block) in &stored {
+            let block = known.open(block)?;
+            bytes += block.content_bytes();
+            // Several records would need more slots than their block has. Together they are small anyway.
+            if let (Some(id), Some(compressor), [record]) = (id, compressor, block.records())
+                && !block.is_compressed()
+            {
+                copies.extend(copy(*id, record, compressor, dictionaries));
+            }
+        }
+        let converted =
+            (!copies.is_empty()).then(|| Converted { copies, origin: Arc::clone(&self.origin) });
+        Ok(Scrubbed { converted, bytes, next, blocks })
+    }
+
+    /// Replaces plain blocks by their compressed copies, unless they have died or were replaced since they were read.
+    pub(crate) fn convert(&self, converted: Converted) {
+        if !Arc::ptr_eq(&converted.origin, &self.origin) {
+            return;
+        }
+        let mut parts = self.parts_mut();
+        for Replacement { of, block, dictionary } in converted.copies {
+            let at = parts.directory.position_of(of);
+            let Some(at) = at.filter(|at| !parts.directory.slots()[*at].is_dead()) else {
+                continue;
+            };
+            let slot = parts.hold(block, dictionary.as_ref().map(|it| it.id()));
+            if let Some(dictionary) = dictionary {
+                parts.dictionaries.keep(dictionary);
+            }
+            let replaced = parts.directory.replace(at..at + 1, &[slot]);
+            parts.replaced.extend(replaced);
+        }
+    }
+}
+
+fn copy(
+    of: BlockId,
+    record: &Record,
+    compressor: &Compressor,
+    dictionaries: &Dictionaries,
+) -> Option<Replacement> {
+    let kv = record.key_value().ok()?;
+    let value = compressor.compress(&kv.value, dictionaries)?;
+    let dictionary = value.dictionary.and_then(|id| dictionaries.get(id)).cloned();
+    let copy =
+        Replacement { of, block: Block::compressed(record.clone(), &kv, &value), dictionary };
+    // The plain block is about to be deleted, so the copy must prove that it has the same record. That of a file
+    // may have an unusual encoding, which decompression does not bring back.
+    let Ok(Stored::Compressed(read)) = Stored::decode(copy.block.bytes().clone()) else {
+        return None;
+    };
+    let read = read.decompress(copy.dictionary.as_deref()).ok()?;
+    (read.records() == std::slice::from_ref(record)).then_some(copy)
+}

@@ -1,0 +1,112 @@
+//! The throttles of three members in front of one log, with clients that send their next write when one is answered.
+
+use std::cell::{Cell, RefCell};
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, sleep_until};
+
+use super::*;
+
+const FLOOR: u64 = 32_000;
+
+/// The cost of a small write. The log takes a hundred microseconds for it.
+const SMALL: u64 = 1000;
+
+/// The first member leads.
+struct Cluster {
+    throttles: [Throttle; 3],
+    log_busy_until: Cell<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct Client {
+    flow: [u64; 3],
+    member: usize,
+    cost: u64,
+    at_a_time: usize,
+    pause: Duration,
+}
+
+fn greedy(flow: [u64; 3], member: usize, at_a_time: usize) -> Client {
+    Client { flow, member, cost: SMALL, at_a_time, pause: Duration::ZERO }
+}
+
+impl Cluster {
+    async fn write(&self, Client { flow, member, cost, .. }: Client) {
+        let throttle = &self.throttles[member];
+        let turn = throttle.enter(Demand { flow: Flow(flow), cost }).await;
+        let load = throttle.load(MemberId(member as u64), turn.demand().into_iter().collect());
+        let begun = Instant::now();
+        let done = self.log_busy_until.get().max(begun) + Duration::from_micros(cost / 10);
+        self.log_busy_until.set(done);
+        sleep_until(done + Duration::from_millis(1)).await;
+        if member != 0 {
+            throttle.follow(Some(self.throttles[0].served(&load, begun)));
+        }
+        throttle.leave(turn, || member == 0);
+    }
+}
+
+/// For each client, in the second after two others: its percentage of the log's time, and its longest latency.
+async fn run(clients: &[Client]) -> Vec<(u64, Duration)> {
+    let begun = Instant::now();
+    let throttles = [(); 3].map(|()| Throttle::new(FLOOR));
+    let cluster = Cluster { throttles, log_busy_until: Cell::new(begun) };
+    let measured = begun + Duration::from_secs(2)..begun + Duration::from_secs(3);
+    let results = RefCell::new(vec![(0, Duration::ZERO); clients.len()]);
+    let write = async |at: usize| {
+        while Instant::now() < measured.end {
+            let sent = Instant::now();
+            cluster.write(clients[at]).await;
+            if measured.contains(&Instant::now()) {
+                let (cost, longest) = &mut results.borrow_mut()[at];
+                *cost += clients[at].cost;
+                *longest = sent.elapsed().max(*longest);
+            }
+            if !clients[at].pause.is_zero() {
+                sleep(clients[at].pause).await;
+            }
+        }
+    };
+    let open = (0..clients.len()).flat_map(|at| std::iter::repeat_n(at, clients[at].at_a_time));
+    join_all(open.map(write)).await;
+    results.take().into_iter().map(|(cost, longest)| (cost / 100_000, longest)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_modest_client_does_not_wait_for_a_greedy_one_at_any_member() {
+    let others = [([1, 1, 0], 1), ([0, 1, 0], 1), ([0, 0, 1], 1), ([0, 1, 0], 0), ([0, 1, 0], 2)];
+    for (flow, member) in others {
+        let modest = Client { pause: Duration::from_millis(5), ..greedy(flow, member, 1) };
+        let results = run(&[greedy([0, 0, 0], 1, 3000), modest]).await;
+        // Behind the other's writes, it would take 300 ms.
+        assert!(results[1].1 <= Duration::from_millis(15), "{flow:?} at {member}: {results:?}");
+        assert!(results[0].0 >= 95, "{flow:?} at {member}: {results:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn greedy_clients_share_the_log_by_cost_across_members() {
+    let large = Client { cost: 7 * SMALL, ..greedy([0, 1, 0], 2, 500) };
+    let cases: [(&[Client], &[u64]); 4] = [
+        (&[greedy([0, 0, 0], 1, 3000), greedy([0, 1, 0], 1, 500)], &[50, 50]),
+        (&[greedy([0, 0, 0], 0, 3000), large], &[50, 50]),
+        (&[0, 1, 2, 3].map(|it| greedy([0, it, 0], usize::from(it > 0), 700)), &[25; 4]),
+        (
+            &[(0, 0), (0, 1), (1, 1)].map(|(user, at)| greedy([user, user, 0], at, 999)),
+            &[25, 25, 50],
+        ),
+    ];
+    for (clients, wanted) in cases {
+        let shares: Vec<_> = run(clients).await.into_iter().map(|(share, _)| share).collect();
+        let is_near = shares.iter().zip(wanted).all(|(share, wanted)| share.abs_diff(*wanted) <= 3);
+        assert!(is_near, "{shares:?}, not {wanted:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_members_own_requests_never_wait() {
+    let (throttle, client) = (Throttle::new(FLOOR), Demand { flow: Flow([0; 3]), cost: SMALL });
+    let turns: Vec<_> = std::iter::from_fn(|| throttle.try_enter(client)).take(9999).collect();
+    assert!(turns.len() < 9999 && throttle.try_enter(Demand::OWN).is_some());
+}

@@ -1,0 +1,57 @@
+//! Proposes new dictionaries for compression and, as the leader, removes those that no stored value needs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvd_core::command::{Command, DictionaryChange};
+use kvd_core::ids::Index;
+use kvd_core::limits::DICTIONARIES_BYTES_MAX;
+
+use crate::cluster::Cluster;
+use crate::limits::DICTIONARY_RETRY;
+use crate::request::{Compression, Writer};
+
+/// Adds the dictionaries that this member's compressor asks for.
+pub(super) async fn add(cluster: Cluster, writer: Arc<Writer>, compression: Compression) {
+    loop {
+        compression.wished().await;
+        let view = cluster.view();
+        let wishes = compression.compressor.take_wishes(view.dictionaries());
+        // The state limits only the dictionaries that entries may use; removed ones may still take memory here.
+        if view.dictionary_bytes() >= DICTIONARIES_BYTES_MAX || !compression.is_allowed() {
+            continue;
+        }
+        drop(view);
+        let added = wishes.into_iter().map(|it| change(&writer, DictionaryChange::Add(it.value)));
+        if join_all(added).await.contains(&false) {
+            tokio::time::sleep(DICTIONARY_RETRY).await;
+        }
+    }
+}
+
+/// Removes a dictionary that was unused at two checks, so that a new one has time to be used. A leader without
+/// compression removes all of them: then earlier releases can read the cluster's snapshot files.
+pub(super) async fn remove(cluster: Cluster, writer: Arc<Writer>, is_on: bool, interval: Duration) {
+    let mut unused_before = BTreeSet::new();
+    loop {
+        tokio::time::sleep(interval).await;
+        let view = cluster.view();
+        let all = view.dictionaries().iter().map(|dictionary| dictionary.id());
+        let unused: BTreeSet<Index> =
+            all.filter(|id| !is_on || !view.uses_dictionary(*id)).collect();
+        drop(view);
+        let ids: Vec<Index> = unused.intersection(&unused_before).copied().collect();
+        if !ids.is_empty() && cluster.leads() {
+            change(&writer, DictionaryChange::Remove(ids)).await;
+        }
+        unused_before = unused;
+    }
+}
+
+/// Returns whether the change was applied. If not, it will be needed again later.
+async fn change(writer: &Writer, change: DictionaryChange) -> bool {
+    let written = writer.write_own(Command::Dictionary(change)).await;
+    written.inspect_err(|error| tracing::debug!(%error, "dictionaries were not changed")).is_ok()
+}

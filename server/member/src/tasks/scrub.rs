@@ -1,0 +1,119 @@
+//! Reads all stored values slowly, so that damage is found before a client or a new member needs them, and compresses
+//! the large ones that are still plain.
+//!
+//! A pass begins soon after the start, when compression becomes possible, and once a day. Damage ends the process, as it
+//! does when a client reads it; the next start fetches the state from another member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_core::codec::Format;
+use kvd_core::ids::ChangeId;
+use kvd_core::view::Converted;
+use kvd_storage::space::Level;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::reclaim::fatal;
+use crate::apply::{Applier, Repack};
+use crate::handles::Handles;
+use crate::limits::{SCRUB_BYTES_PER_MICRO, SCRUB_INTERVAL, SCRUB_PAUSE};
+use crate::raft::Checkpoints;
+use crate::request::{Compression, ReclaimError};
+use crate::stores::Stores;
+use crate::threads::ReaderPool;
+
+/// Verifies and converts the store.
+pub(super) struct Scrub {
+    applier: Applier,
+    checkpoints: Checkpoints,
+    stores: Arc<dyn Stores>,
+    space: watch::Receiver<Level>,
+    compression: Compression,
+    /// Threads that do the work, apart from those that serve reads.
+    aside: ReaderPool,
+    /// How often it checks whether a pass is due.
+    poll: Duration,
+}
+
+impl Scrub {
+    pub(super) fn new(handles: &Handles<'_>, compression: Compression, aside: ReaderPool) -> Self {
+        Self {
+            applier: handles.applier.clone(),
+            checkpoints: handles.checkpoints.clone(),
+            stores: Arc::clone(&handles.world.stores),
+            space: handles.world.space.clone(),
+            compression,
+            aside,
+            poll: handles.config.limits.compression_poll,
+        }
+    }
+
+    /// Ends only if the store cannot be read or written.
+    pub(super) async fn run(self) -> Result<(), ReclaimError> {
+        let mut due = Instant::now();
+        // The state that a whole pass has converted; a snapshot brings another one.
+        let mut converted = None;
+        loop {
+            tokio::time::sleep(self.poll).await;
+            let generation = self.checkpoints.generation();
+            if Instant::now() < due && (converted == Some(generation) || !self.may_convert()) {
+                continue;
+            }
+            match self.pass(generation).await {
+                Ok(is_converted) => {
+                    due = Instant::now() + SCRUB_INTERVAL;
+                    converted = is_converted.then_some(generation);
+                }
+                Err(error @ ReclaimError::Fatal(_)) => return Err(error),
+                Err(reason) => tracing::debug!(%reason, "the scrub will begin again"),
+            }
+        }
+    }
+
+    /// Until the old blocks are freed, the new ones take more space.
+    fn may_convert(&self) -> bool {
+        self.compression.is_allowed() && *self.space.borrow() == Level::Plenty
+    }
+
+    /// Reads the state with this generation up to its present revision. Returns whether it could convert all the way.
+    async fn pass(&self, generation: u64) -> Result<bool, ReclaimError> {
+        let (began, last) = (Instant::now(), self.applier.published().view().revision());
+        let (mut next, mut blocks) = (Some(ChangeId::default()), 1);
+        let (mut may_convert, mut has_converted) = (true, false);
+        while let Some(from) = next.filter(|next| next.main <= last) {
+            let (step_began, view) = (Instant::now(), self.applier.published().view());
+            may_convert &= self.may_convert();
+            let compressor = may_convert.then(|| Arc::clone(&self.compression.compressor));
+            let step = self.aside.run(move || view.scrub(from, blocks, compressor.as_deref()));
+            let step = self.applier.beside_slow_read(step).await.ok_or(ReclaimError::Stopping)?;
+            let step =
+                step.inspect_err(|_| tracing::error!(%from, "the scrub cannot read stored values"));
+            let step = step.map_err(|error| fatal(error.into_fatal()))?;
+            (next, blocks) = (step.next, step.blocks);
+            self.compression.announce_wishes();
+            let paced = Duration::from_micros(step.bytes as u64 / SCRUB_BYTES_PER_MICRO);
+            let pause = paced.max(SCRUB_PAUSE * step_began.elapsed());
+            if let Some(converted) = step.converted {
+                self.replace(generation, converted).await?;
+                has_converted = true;
+            }
+            tokio::time::sleep(pause).await;
+        }
+        if has_converted {
+            self.checkpoints.of_now(&self.applier).await?;
+            tracing::info!(seconds = began.elapsed().as_secs(), "compressed the stored values");
+        }
+        Ok(may_convert)
+    }
+
+    async fn replace(&self, generation: u64, converted: Converted) -> Result<(), ReclaimError> {
+        let stores = Arc::clone(&self.stores);
+        let required = self.aside.run(move || stores.require(Format::Fourth)).await;
+        required.ok_or(ReclaimError::Stopping)?.map_err(fatal)?;
+        if self.applier.repack(generation, Repack::Converted(converted)).await? {
+            self.checkpoints.of_now(&self.applier).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,210 @@
+//! Threads for blocking reads, so that the async threads never wait for the disk.
+//!
+//! Reads wait in a fair order, and each flow pays for the time that its reads took. A read waits only as long as its caller
+//! does, so the limits on calls also limit the queue.
+
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use tokio::sync::oneshot;
+
+use super::{ASIDE, Threads, give_way};
+use crate::fair::{Flow, Queue, Ticket};
+
+/// Threads of a pool. More would only queue at the disk.
+const READERS: usize = 2;
+
+/// The microseconds that a flow pays for a read in advance, so that it does not get all threads while the time is unknown.
+const ADVANCE_MICROS: u64 = 20;
+
+/// Runs blocking reads off the async threads. The threads end with the last clone.
+#[derive(Clone)]
+pub struct ReaderPool {
+    /// `None` in the simulator.
+    open: Option<Arc<Open>>,
+}
+
+struct Open(Arc<Jobs>);
+
+#[derive(Default)]
+struct Jobs {
+    waiting: Mutex<Waiting>,
+    arrived: Condvar,
+}
+
+#[derive(Default)]
+struct Waiting {
+    queue: Queue<Job>,
+    is_closed: bool,
+}
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Takes a job out of the queue if its caller leaves before it has begun.
+struct Queued<'a>(&'a Jobs, Ticket);
+
+impl ReaderPool {
+    /// Starts the readers. In the simulator, a read runs in its caller's task, after other tasks had a turn.
+    pub fn start(threads: Threads) -> io::Result<Self> {
+        Self::of(threads, "reader", READERS, 0)
+    }
+
+    /// Starts one reader for work that nothing waits for: it gives way to every other thread.
+    pub fn start_aside(threads: Threads) -> io::Result<Self> {
+        Self::of(threads, "aside", 1, ASIDE)
+    }
+
+    /// Starts one reader with this name.
+    pub(crate) fn start_single(threads: Threads, name: &str) -> io::Result<Self> {
+        Self::of(threads, name, 1, 0)
+    }
+
+    fn of(threads: Threads, name: &str, count: usize, nice: i32) -> io::Result<Self> {
+        if threads == Threads::Simulated {
+            return Ok(Self { open: None });
+        }
+        let open = Open(Arc::default());
+        for reader in 0..count {
+            let jobs = Arc::clone(&open.0);
+            std::thread::Builder::new().name(format!("{name}-{reader}")).spawn(move || {
+                give_way(nice);
+                jobs.work_off();
+            })?;
+        }
+        Ok(Self { open: Some(Arc::new(open)) })
+    }
+
+    /// Runs a blocking read of the member itself, unless its caller has gone by the time it is its turn. Returns `None` only
+    /// while the process ends.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        self.run_for(Flow::OWN, read).await
+    }
+
+    /// The same for a client.
+    pub(crate) async fn run_for<T: Send + 'static>(
+        &self,
+        flow: Flow,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let Some(Open(jobs)) = self.open.as_deref() else {
+            // Other tasks go on meanwhile, as they would during a real read.
+            tokio::task::yield_now().await;
+            return Some(read());
+        };
+        let (sender, receiver) = oneshot::channel();
+        // The caller may have gone meanwhile, so the answer may be unwanted.
+        let job: Job = Box::new(move || drop(sender.send(read())));
+        let _queued = Queued(jobs, jobs.lock().queue.push(flow, ADVANCE_MICROS, job));
+        jobs.arrived.notify_one();
+        receiver.await.ok()
+    }
+
+    /// Like [`Self::run`], but a write that the next start needs happens even if its caller is cancelled.
+    pub(crate) async fn write<T: Send + 'static>(
+        &self,
+        write: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let pool = self.clone();
+        tokio::spawn(async move { pool.run(write).await }).await.ok()?
+    }
+}
+
+impl Jobs {
+    fn work_off(&self) {
+        let mut waiting = self.lock();
+        while !waiting.is_closed {
+            let Some((ticket, job)) = waiting.queue.pop() else {
+                waiting = self.arrived.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+                continue;
+            };
+            drop(waiting);
+            let begun = Instant::now();
+            job();
+            let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+            waiting = self.lock();
+            waiting.queue.charge(ticket.flow, micros);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        // A panic aborts the process, so the content is always whole.
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        let job = self.0.lock().queue.remove(self.1);
+        // It may hold the last View of a state, which takes long to free, so the lock is released before.
+        drop(job);
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.lock().is_closed = true;
+        self.0.arrived.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use futures_util::FutureExt as _;
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_write_outlives_its_caller() {
+        let readers = ReaderPool::of(Threads::Os, "test", 1, 0).unwrap();
+        let (end, until_end) = std::sync::mpsc::channel::<()>();
+        let mut long = Box::pin(readers.run(move || until_end.recv()));
+        assert!((&mut long).now_or_never().is_none());
+        let (written, is_written) = oneshot::channel();
+        assert!(readers.write(move || written.send(())).now_or_never().is_none());
+        drop(end);
+        is_written.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn what_nobody_waits_for_any_more_is_not_begun() {
+        let readers = ReaderPool::of(Threads::Os, "test", 1, 0).unwrap();
+        let (end, until_end) = std::sync::mpsc::channel::<()>();
+        let mut long = Box::pin(readers.run(move || until_end.recv()));
+        assert!((&mut long).now_or_never().is_none());
+        let begun = Arc::new(AtomicBool::new(false));
+        let begins = Arc::clone(&begun);
+        let mut unwanted = Box::pin(readers.run(move || begins.store(true, Ordering::Relaxed)));
+        assert!((&mut unwanted).now_or_never().is_none());
+        drop(unwanted);
+        drop(end);
+        long.await.unwrap().unwrap_err();
+        readers.run(|| ()).await.unwrap();
+        assert!(!begun.load(Ordering::Relaxed));
+    }
+
+    #[tokio::test]
+    async fn a_client_does_not_wait_for_the_backlog_of_another() {
+        let readers = ReaderPool::of(Threads::Os, "test", 1, 0).unwrap();
+        let (end, until_end) = std::sync::mpsc::channel::<()>();
+        let mut long = Box::pin(readers.run(move || until_end.recv()));
+        assert!((&mut long).now_or_never().is_none());
+        let order = Arc::new(Mutex::new(String::new()));
+        let read = |user: &'static str| {
+            let order = Arc::clone(&order);
+            readers
+                .run_for(Flow::of(Some(user), None), move || order.lock().unwrap().push_str(user))
+        };
+        let mut reads = Box::pin(join_all(["a", "a", "a", "a", "b"].map(read)));
+        assert!((&mut reads).now_or_never().is_none());
+        drop(end);
+        reads.await;
+        assert!(order.lock().unwrap().find('b') <= Some(2), "{order:?}");
+    }
+}

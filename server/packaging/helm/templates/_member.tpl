@@ -1,0 +1,113 @@
+{{/* The pod of a member. */}}
+{{- define "kvd.member" -}}
+{{- $clients := include "kvd.secret" (dict "root" . "port" "clients") -}}
+{{- $peers := include "kvd.secret" (dict "root" . "port" "peers") -}}
+metadata:
+  labels:
+    {{- include "kvd.selector" . | nindent 4 }}
+    {{- with .Values.deployment.podLabels }}
+    {{- include "kvd.entries" . | nindent 4 }}
+    {{- end }}
+  annotations:
+    kubectl.kubernetes.io/default-container: kvd
+    {{- if .Values.metrics.annotations }}
+    prometheus.io/scrape: "true"
+    prometheus.io/port: "2381"
+    {{- end }}
+    {{- with .Values.deployment.podAnnotations }}
+    {{- include "kvd.entries" . | nindent 4 }}
+    {{- end }}
+spec:
+  {{- include "kvd.placement" . | nindent 2 }}
+  {{- include "kvd.pod" . | nindent 2 }}
+  # kvd ends at most 30 s after the signal, which comes after the pause in preStop.
+  terminationGracePeriodSeconds: 45
+  containers:
+    - name: kvd
+      {{- include "kvd.container" . | nindent 6 }}
+      command:
+        - kvd
+        {{- include "kvd.flags" . | nindent 8 }}
+      env:
+        - name: POD_NAME
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        - name: INITIAL_CLUSTER
+          valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: members}}
+        - name: INITIAL_CLUSTER_STATE
+          valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: state}}
+        # For `kubectl exec POD -- kvctl`.
+        - name: KVCTL_ENDPOINTS
+          value: {{ include "kvd.client-url" (dict "root" . "pod" "$(POD_NAME)") | toJson }}
+        {{- if $clients }}
+        - name: KVCTL_CACERT
+          value: /etc/kvd/clients/ca.crt
+        - name: KVCTL_CERT
+          value: /etc/kvd/clients/tls.crt
+        - name: KVCTL_KEY
+          value: /etc/kvd/clients/tls.key
+        {{- end }}
+      {{- with .Values.backup.credentialsSecret }}
+      envFrom:
+        - secretRef: {name: {{ toJson . }}}
+      {{- end }}
+      ports:
+        - {name: clients, containerPort: 2379}
+        - {name: peers, containerPort: 2380}
+        - {name: metrics, containerPort: 2381}
+      # The port for metrics needs no certificate. Starting may mean to read a large state, or to fetch it from
+      # another member, so it may take an hour. `/readyz` would restart members that wait for a majority.
+      startupProbe:
+        httpGet: {path: /livez, port: metrics}
+        periodSeconds: 2
+        timeoutSeconds: 15
+        failureThreshold: 1800
+      livenessProbe:
+        httpGet: {path: /livez, port: metrics}
+        periodSeconds: 10
+        timeoutSeconds: 15
+        failureThreshold: 8
+      readinessProbe:
+        httpGet: {path: /readyz, port: metrics}
+        periodSeconds: 5
+        timeoutSeconds: 5
+        failureThreshold: 3
+      resources: {{ toJson .Values.deployment.resources }}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/kvd}
+        {{- if $clients }}
+        - {name: clients, mountPath: /etc/kvd/clients, readOnly: true}
+        {{- end }}
+        {{- if $peers }}
+        - {name: peers, mountPath: /etc/kvd/peers, readOnly: true}
+        {{- end }}
+        {{- if .Values.backup.keySecret }}
+        - {name: backup-key, mountPath: /etc/kvd/backup, readOnly: true}
+        {{- end }}
+        {{- if .Values.backup.volumeClaim }}
+        - {name: backup, mountPath: /backup}
+        {{- end }}
+  {{- if or $clients $peers .Values.backup.keySecret .Values.backup.volumeClaim }}
+  volumes:
+    {{- with $clients }}
+    - name: clients
+      secret: {secretName: {{ toJson . }}, defaultMode: 0440}
+    {{- end }}
+    {{- with $peers }}
+    - name: peers
+      secret: {secretName: {{ toJson . }}, defaultMode: 0440}
+    {{- end }}
+    {{- with .Values.backup.keySecret }}
+    - name: backup-key
+      secret: {secretName: {{ toJson . }}, defaultMode: 0440}
+    {{- end }}
+    {{- with .Values.backup.volumeClaim }}
+    - name: backup
+      persistentVolumeClaim: {claimName: {{ toJson . }}}
+    {{- end }}
+  {{- end }}
+{{- end -}}
+
+{{/* Changes whenever an upgrade would restart the members. */}}
+{{- define "kvd.member-checksum" -}}
+{{- include "kvd.member" . | fromYaml | toJson | sha256sum -}}
+{{- end -}}

@@ -1,0 +1,61 @@
+{{- /* The controller of StatefulSets deletes pods without asking the disruption budget. This policy makes it wait for the
+budget, also in `helm rollback` and `kubectl rollout restart`. The setting is missing after `--reuse-values` from 0.1.0. */}}
+{{- if and (ge (int .Values.deployment.replicaCount) 3) (ne (toString .Values.deployment.admissionPolicy) "false") }}
+{{- $name := printf "%s.%s" (include "kvd.name" .) .Release.Namespace }}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ toJson $name }}
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+  annotations:
+    # It must also guard a rollback to a chart without it, and API servers do not watch budgets again after they have
+    # stopped. Without the budget, it has no effect.
+    helm.sh/resource-policy: keep
+spec:
+  paramKind: {apiVersion: policy/v1, kind: PodDisruptionBudget}
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: {{ toJson .Release.Namespace }}
+    objectSelector:
+      matchLabels:
+        {{- include "kvd.selector" . | nindent 8 }}
+  matchConditions:
+    # The second name is for a controller manager without --use-service-account-credentials.
+    - name: by-the-controller
+      expression: >-
+        request.userInfo.username in
+        ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']
+    - name: ready
+      expression: >-
+        has(oldObject.status.conditions) &&
+        oldObject.status.conditions.exists(it, it.type == 'Ready' && it.status == 'True')
+  variables:
+    - name: ordinal
+      expression: int(oldObject.metadata.name.substring(oldObject.metadata.name.lastIndexOf('-') + 1))
+  validations:
+    # Scaling down is no rollout, and fewer than three members have no restart to spare.
+    - expression: >-
+        params.status.disruptionsAllowed > 0 ||
+        variables.ordinal >= params.status.expectedPods || params.status.expectedPods < 3
+      message: the rollout waits for a member that is not ready, because this restart would cost the quorum
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ toJson $name }}
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  policyName: {{ toJson $name }}
+  validationActions: [Deny]
+  paramRef:
+    name: {{ include "kvd.name" . | toJson }}
+    namespace: {{ toJson .Release.Namespace }}
+    parameterNotFoundAction: Allow
+{{- end }}

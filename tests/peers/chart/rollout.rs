@@ -1,0 +1,236 @@
+//! Upgrades and rollbacks keep the quorum, with the real Helm, API server and controllers. The test does the kubelet's
+//! work: it says which pods are ready. The tag of a pod's image shows which revision it runs.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use kvd_cluster::{Member, Plan};
+use kvd_kit::cluster::{Cluster, Program, loopback_network};
+use kvd_kit::{programs, running, wait};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// The last release, whose chart has no guards.
+const RELEASED: &str = "a91b04f";
+
+const CONTROLLER: &str = "system:serviceaccount:kube-system:statefulset-controller";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+
+#[test]
+fn no_rollout_takes_the_quorum() -> Result<()> {
+    let kubernetes = Kubernetes::start()?;
+    let logs = || kubernetes.processes.iter().map(Member::tail).collect::<Vec<_>>().join("\n");
+    rollouts(&kubernetes).map_err(|error| error.context(logs()))
+}
+
+fn rollouts(kubernetes: &Kubernetes) -> Result<()> {
+    kubernetes.run("helm", "install kvd released --set-string image.tag=1")?;
+    (0..3).try_for_each(|pod| kubernetes.starts(pod, "1"))?;
+
+    // A member is down before the upgrade.
+    kubernetes.set_ready(0, false)?;
+    kubernetes.refuses("2")?;
+    kubernetes.set_ready(0, true)?;
+
+    // A member goes down during the rollout.
+    kubernetes.upgrade("--set-string image.tag=2")?;
+    kubernetes.has(2, "2")?;
+    kubernetes.guards(1)?;
+    kubernetes.set_ready(0, false)?;
+    kubernetes.set_ready(2, true)?;
+    kubernetes.waits_before(1, "1")?;
+    kubernetes.refuses("3")?;
+    // Replacing a lost volume needs this setting, which restarts no member.
+    kubernetes.upgrade("--set config.initialClusterState=existing")?;
+    kubernetes.set_ready(0, true)?;
+    kubernetes.starts(1, "2")?;
+    kubernetes.starts(0, "2")?;
+
+    // The last pod does not start, neither after an attempt to mend it. Revision 3 has the tag 2.
+    for tag in ["wrong", "still-wrong"] {
+        kubernetes.upgrade(&format!("--set-string image.tag={tag}"))?;
+        kubernetes.has(2, tag)?;
+    }
+    kubernetes.run("helm", "rollback kvd 3")?;
+    kubernetes.starts(2, "2")?;
+
+    // A rollback renders no template, and this one leads to a chart without the policy.
+    kubernetes.set_ready(0, false)?;
+    kubernetes.guards(2)?;
+    kubernetes.run("kubectl", "delete events --all --wait=false")?;
+    kubernetes.run("helm", "rollback kvd 1")?;
+    kubernetes.waits_before(2, "2")?;
+    kubernetes.run(
+        "kubectl",
+        "get validatingadmissionpolicy,validatingadmissionpolicybinding kvd.default",
+    )?;
+
+    // Only an upgrade mends the member that is down.
+    kubernetes.upgrade("--set-string image.tag=4 --set deployment.upgradeWhileDown=true")?;
+    kubernetes.run("kubectl", "delete pod kvd-0 --wait=false")?;
+    for pod in [0, 2, 1] {
+        kubernetes.starts(pod, "4")?;
+    }
+
+    kubernetes.run("kubectl", "scale statefulset kvd --replicas=0")?;
+    wait::until("all pods are gone", || Ok(kubernetes.call(PODS, &[])?["items"] == json!([])))
+}
+
+/// A control plane without nodes.
+struct Kubernetes {
+    processes: Vec<Member>,
+    _store: Cluster,
+    directory: TempDir,
+    url: String,
+}
+
+impl Kubernetes {
+    fn start() -> Result<Self> {
+        let store = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+        let (endpoint, address) = (store.endpoints().join(","), loopback_network() + "1");
+        let (directory, url) = (tempfile::tempdir()?, format!("https://{address}:6443"));
+        let mut this = Self { processes: Vec::new(), _store: store, directory, url };
+        let directory = this.directory.path().to_owned();
+        this.run(
+            "openssl",
+            &format!(
+                "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=api \
+                 -addext subjectAltName=IP:{address} -keyout api.key -out api.crt"
+            ),
+        )?;
+        let file = |name: &str| directory.join(name).display().to_string();
+        let (key, certificate, tokens) = (file("api.key"), file("api.crt"), file("tokens"));
+        fs::write(&tokens, "secret,admin,admin,system:masters\n")?;
+        let config = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "a",
+            "clusters": [{"name": "a", "cluster": {"server": this.url, "certificate-authority": certificate}}],
+            "users": [{"name": "a", "user": {"token": "secret"}}],
+            "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+        });
+        fs::write(file("config"), config.to_string())?;
+
+        let mut git = programs::command(programs::find("git")?);
+        git.current_dir(programs::workspace()).args(["archive", "--prefix=released/", "--output"]);
+        succeed(git.arg(file("released.tar")).arg(format!("{RELEASED}:server/packaging/helm")))?;
+        this.run("tar", "-xf released.tar")?;
+        let chart = programs::workspace().join("server/packaging/helm");
+        std::os::unix::fs::symlink(chart, file("chart"))?;
+
+        this.spawn(
+            "kube-apiserver",
+            &format!(
+                "--etcd-servers={endpoint} --bind-address={address} --advertise-address={address} \
+                 --endpoint-reconciler-type=none --tls-cert-file={certificate} --tls-private-key-file={key} \
+                 --service-account-issuer=api --service-account-key-file={certificate} \
+                 --service-account-signing-key-file={key} --service-cluster-ip-range=10.96.0.0/16 \
+                 --authorization-mode=RBAC --token-auth-file={tokens} --disable-admission-plugins=ServiceAccount"
+            ),
+        )?;
+        this.processes[0].wait_log_for("Serving securely", wait::TIMEOUT)?;
+        wait::ok("the API server is ready", || this.curl("/readyz", &[]))?;
+        this.spawn(
+            "kube-controller-manager",
+            &format!(
+                "--kubeconfig={} --controllers=statefulset,disruption --use-service-account-credentials \
+                 --leader-elect=false --secure-port=0",
+                file("config")
+            ),
+        )?;
+        Ok(this)
+    }
+
+    fn spawn(&mut self, name: &str, flags: &str) -> Result<()> {
+        let (mut program, none) = (programs::command(programs::find(name)?), String::new);
+        program.env("NO_PROXY", "*");
+        let mut plan = Plan::new(program, name.to_owned(), none().into(), none(), none());
+        plan.arguments = flags.split_whitespace().map(str::to_owned).collect();
+        self.processes.push(plan.start()?);
+        Ok(())
+    }
+
+    fn command(&self, name: &str) -> Result<Command> {
+        let (mut command, home) = (programs::command(programs::find(name)?), self.directory.path());
+        command.current_dir(home).env("HOME", home).env("KUBECONFIG", home.join("config"));
+        command.env("no_proxy", "*").env("NO_PROXY", "*");
+        Ok(command)
+    }
+
+    fn run(&self, name: &str, line: &str) -> Result<String> {
+        succeed(self.command(name)?.args(line.split_whitespace()))
+    }
+
+    /// For polling, because kubectl needs ten times the CPU time.
+    fn curl(&self, path: &str, flags: &[&str]) -> Result<String> {
+        let mut curl = self.command("curl")?;
+        curl.args(["-sS", "--fail-with-body", "--cacert", "api.crt", "--oauth2-bearer", "secret"]);
+        succeed(curl.args(flags).arg(format!("{}{path}", self.url)))
+    }
+
+    fn call(&self, path: &str, flags: &[&str]) -> Result<Value> {
+        Ok(serde_json::from_str(&self.curl(path, flags)?)?)
+    }
+
+    fn upgrade(&self, flags: &str) -> Result<()> {
+        self.run("helm", &format!("upgrade kvd chart/ --reuse-values {flags}")).map(drop)
+    }
+
+    fn refuses(&self, tag: &str) -> Result<()> {
+        let result = self.upgrade(&format!("--set-string image.tag={tag}"));
+        let says_why = |error: &anyhow::Error| error.to_string().contains("not ready: kvd-0.");
+        ensure!(result.as_ref().is_err_and(says_why), "{result:?}");
+        Ok(())
+    }
+
+    fn set_ready(&self, pod: usize, is_ready: bool) -> Result<()> {
+        let ready = json!({"type": "Ready", "status": if is_ready { "True" } else { "False" }});
+        let patch = json!({"status": {"phase": "Running", "conditions": [ready]}}).to_string();
+        let flags = ["-XPATCH", "-HContent-Type: application/merge-patch+json", "--data", &patch];
+        self.curl(&format!("{PODS}/kvd-{pod}/status"), &flags).map(drop)
+    }
+
+    fn ensure_tag(&self, pod: usize, tag: &str) -> Result<()> {
+        let found = self.call(&format!("{PODS}/kvd-{pod}"), &[])?;
+        let image = &found["spec"]["containers"][0]["image"];
+        ensure!(*image == format!("kvd:{tag}"), "kvd-{pod} runs {image}");
+        Ok(())
+    }
+
+    /// Waits until the controller has created the pod with this tag.
+    fn has(&self, pod: usize, tag: &str) -> Result<()> {
+        wait::ok(&format!("kvd-{pod} has the tag {tag}"), || self.ensure_tag(pod, tag))
+    }
+
+    /// The same, and makes the pod ready.
+    fn starts(&self, pod: usize, tag: &str) -> Result<()> {
+        self.has(pod, tag)?;
+        self.set_ready(pod, true)
+    }
+
+    /// Waits until the API server would refuse to delete this pod, because it learns of policies and budgets late.
+    fn guards(&self, pod: usize) -> Result<()> {
+        let path = format!("{PODS}/kvd-{pod}?dryRun=All");
+        let user = format!("-HImpersonate-User: {CONTROLLER}");
+        wait::until("the policy is in force", || {
+            let deleted = self.curl(&path, &["-XDELETE", &user]);
+            Ok(deleted.is_err_and(|error| error.to_string().contains("the rollout waits")))
+        })
+    }
+
+    /// Waits until the controller has tried to delete this pod in vain. The pod must keep its tag.
+    fn waits_before(&self, pod: usize, tag: &str) -> Result<()> {
+        let path = "/api/v1/namespaces/default/events?fieldSelector=reason=FailedDelete";
+        wait::until("the controller waits", || {
+            self.ensure_tag(pod, tag)?;
+            Ok(self.curl(path, &[])?.contains(&format!("delete Pod kvd-{pod} ")))
+        })
+    }
+}
+
+/// The standard output of a command that must succeed.
+fn succeed(command: &mut Command) -> Result<String> {
+    let output = running::output(command, b"")?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    ensure!(output.status.success(), "{command:?}: {stdout}{stderr}");
+    Ok(stdout.into_owned())
+}
