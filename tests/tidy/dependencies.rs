@@ -117,7 +117,7 @@ fn crates_depend_only_on_lower_layers() {
         };
         let (all, kvds) = (row(ALL_DEPENDENCIES), row(KVDS_CRATES));
         let Some(allowed) = all.or(kvds) else {
-            if !folder.starts_with("tests") && folder != "benches" {
+            if !folder.starts_with("tests") && !folder.starts_with("benches") {
                 wrong.push(format!("{folder} is a crate without a row here"));
             }
             continue;

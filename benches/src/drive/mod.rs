@@ -3,7 +3,7 @@
 //! Only operations that begin and end inside the window count, and the servers' consumption is
 //! taken over the same window. Errors are counted separately, never as operations.
 
-mod go_client;
+mod program;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::connection::Connection;
+use crate::go::GoProgram;
 use crate::machine::Device;
 use crate::process::Usage;
 use crate::target::Cluster;
@@ -61,6 +62,8 @@ pub(crate) enum ClientKind {
     Go,
     /// tonic with its defaults, as in most Rust clients.
     Tonic,
+    /// The crate etcd-client, only for puts. Building it needs protoc.
+    EtcdClient,
 }
 
 impl Load {
@@ -123,8 +126,16 @@ struct Share {
 /// Puts the load on the cluster and measures it.
 pub(crate) async fn drive(cluster: &Cluster, load: Load) -> Result<Measured> {
     let urls = Arc::new(chosen_urls(cluster, load.workload).await?);
-    if load.client == ClientKind::Go {
-        return go_client::drive(cluster, &urls, load).await;
+    match load.client {
+        ClientKind::Go => {
+            return program::drive(GoProgram::build("load").await?.path(), cluster, &urls, load)
+                .await;
+        }
+        ClientKind::EtcdClient => {
+            return program::drive(&program::build_etcd_client().await?, cluster, &urls, load)
+                .await;
+        }
+        ClientKind::Lean | ClientKind::Tonic => {}
     }
     let (window_sender, window) = watch::channel(None);
     let threads = load.threads.clamp(1, load.clients.max(1));

@@ -1,5 +1,6 @@
-//! The load of etcd's official client: runs `benches/go/load`.
+//! The load of a client in a program of its own: `benches/go/load` or `benches/etcd-client`.
 
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,15 +9,29 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::Command;
 
 use super::{Load, Measured, Window, consumption};
-use crate::go::GoProgram;
 use crate::target::Cluster;
 
+/// Builds the program with the crate etcd-client, and returns its path.
+pub(super) async fn build_etcd_client() -> Result<PathBuf> {
+    let benches = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let target = benches.join("../target/etcd-client");
+    let mut build = Command::new("cargo");
+    build.args(["build", "--quiet", "--release", "--locked", "--target-dir"]).arg(&target);
+    let built = build.current_dir(benches.join("etcd-client")).kill_on_drop(true).status().await;
+    ensure!(built.context("running cargo")?.success(), "benches/etcd-client does not build");
+    Ok(target.join("release/kvd-etcd-client-load"))
+}
+
 /// Puts the load on these members and measures it.
-pub(crate) async fn drive(cluster: &Cluster, urls: &[String], load: Load) -> Result<Measured> {
+pub(crate) async fn drive(
+    program: &Path,
+    cluster: &Cluster,
+    urls: &[String],
+    load: Load,
+) -> Result<Measured> {
     ensure!(urls.iter().all(|url| !url.contains('@')), "this client does not log in");
     ensure!(urls.iter().all(|url| url.starts_with("http:")), "this client has no certificates");
-    let program = GoProgram::build("load").await?;
-    let mut running = Command::new(program.path())
+    let mut running = Command::new(program)
         .arg(format!("-urls={}", urls.join(",")))
         .arg(format!("-connections={}", load.connections()))
         .arg(format!("-clients={}", load.clients))
