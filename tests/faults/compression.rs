@@ -3,14 +3,13 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::{programs, wait};
-use kvd_tests::fault::bulk::fill;
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::values::{OBJECT_BYTES, object};
+use kvd_tests::values::{OBJECT_BYTES, file_bytes, object, state_dir, value_files};
 
 const OBJECTS: u64 = 600;
 const PLAIN_BYTES: u64 = OBJECTS * OBJECT_BYTES as u64;
@@ -36,18 +35,7 @@ fn hash(endpoint: &str) -> Result<u32> {
 }
 
 fn state_bytes(data_dir: &Path) -> Result<u64> {
-    Ok(fs::metadata(state_file(data_dir)?)?.len())
-}
-
-/// The file of the live store.
-fn state_file(data_dir: &Path) -> Result<PathBuf> {
-    let member = data_dir.join("member");
-    let mut states = fs::read_dir(&member)?
-        .flatten()
-        .filter(|it| it.file_name().to_string_lossy().starts_with("state-"));
-    let state = states.next().context("a member has a state")?;
-    ensure!(states.next().is_none(), "the old state is not deleted yet");
-    Ok(state.path().join("db"))
+    Ok(file_bytes(&[state_dir(data_dir)?.join("db")])? + file_bytes(&value_files(data_dir)?)?)
 }
 
 fn is_format_4(data_dir: &Path) -> Result<bool> {
@@ -83,7 +71,7 @@ fn a_member_that_was_away_gets_compressed_values_as_they_are() -> Result<()> {
         ensure!(plain > PLAIN_BYTES, "the quota counts {plain} bytes");
     }
     let (stored, plain) = (
-        state_bytes(cluster.members()[0].data_dir())?,
+        wait::ok("no file is being deleted", || state_bytes(cluster.members()[0].data_dir()))?,
         caller.status(&endpoints[0])?.db_size_in_use,
     );
     ensure!(stored < u64::try_from(plain)? / 3, "{stored} bytes for {plain}");
@@ -106,11 +94,12 @@ fn a_restored_store_is_converted_and_a_kill_meanwhile_loses_nothing() -> Result<
     let mut cluster = Cluster::start_at(&kvd, vec![place], &["--snapshot-count=2".to_owned()])?;
     let (endpoint, data_dir) =
         (cluster.endpoints().remove(0), cluster.members()[0].data_dir().to_owned());
-    wait::until("the conversion has begun", || is_format_4(&data_dir))?;
     let caller = Caller::new(&cluster.endpoints())?;
     // These entries cause checkpoints of a store that is partly converted.
-    (0..10)
-        .try_for_each(|_| caller.run(async |client| client.lease_grant(3600, 0).await).map(drop))?;
+    wait::until("the conversion has begun", || {
+        caller.run(async |client| client.lease_grant(3600, 0).await)?;
+        Ok(value_files(&data_dir)?.iter().any(|file| !file.ends_with("1")))
+    })?;
     cluster.member(0).kill()?;
     cluster.member(0).restart()?;
     ensure_whole(&endpoint)?;
@@ -162,23 +151,17 @@ fn a_backup_with_compressed_entries_restores_whole() -> Result<()> {
 fn the_scrub_finds_damage_that_no_client_reads() -> Result<()> {
     let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
     let caller = Caller::new(&cluster.endpoints())?;
-    // More than sled keeps in memory.
-    fill(&caller, "o/", 2000, OBJECT_BYTES)?;
+    let data_dir = cluster.members()[0].data_dir().to_owned();
+    wait::until("values are in files", || write(&caller).map(|()| value_files(&data_dir).is_ok()))?;
     caller.ensure_same_hashes()?;
     let member = cluster.member(0);
-    // On a busy machine, a checkpoint may read the damage first.
-    wait::until("a scrub has found the damage", || {
-        member.terminate()?;
-        member.restart()?;
-        let file = fs::File::options().write(true).open(state_file(member.data_dir())?)?;
-        let length = file.metadata()?.len();
-        for at in (length / 4..length / 2).step_by(100_000) {
-            file.write_all_at(b"damage", at)?;
-        }
-        ensure!(!member.wait_end()?.success());
-        let has_found = member.log().iter().any(|line| line.contains("the scrub cannot read"));
-        member.restart()?;
-        Ok(has_found)
-    })?;
+    member.terminate()?;
+    for file in value_files(&data_dir)? {
+        fs::File::options().write(true).open(file)?.write_all_at(b"damage", 40)?;
+    }
+    member.restart()?;
+    member.wait_log("restarting to repair the state")?;
+    member.wait_log("broken checkpoints are set aside")?;
+    wait::ok("it has the values again", || ensure_whole(&cluster.endpoints()[0]))?;
     caller.ensure_same_hashes()
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kvd_client::proto::etcdserverpb::alarm_request::AlarmAction;
 use kvd_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvd_client::proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, PutResponse};
+use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::codec::encode_proposal;
 use kvd_core::command::{Command, Entry, Proposal, Put};
 use kvd_core::ids::{LeaseId, LogId};

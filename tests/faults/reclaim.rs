@@ -16,7 +16,7 @@ use kvd_kit::settings::{runs, seed};
 use kvd_kit::wait;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
-use kvd_tests::values::noise;
+use kvd_tests::values::{file_bytes, noise, value_files};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -24,8 +24,10 @@ use rand::{RngExt as _, SeedableRng as _};
 const BATCH: usize = 100;
 /// Size of a small value in bytes: a dozen of them fit into a block, so deleting most leaves one in each.
 const SMALL: usize = 400;
-/// Bytes of a value that fills most of a block.
-const LARGE: usize = 4000;
+/// Bytes of a value that just stays in sled.
+const MEDIUM: usize = 1900;
+/// Bytes of a value that goes into a file of values.
+const LARGE: usize = 8000;
 /// How long the test asks a member to free space that is about to be killed.
 const ASKED: Duration = Duration::from_secs(3);
 /// Time limit for freeing a few megabytes: it has the lowest priority, and other tests keep the machine busy.
@@ -133,6 +135,36 @@ fn kill_9_while_room_is_given_back_loses_nothing() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Values that do not compress leave sled by themselves. Their files then shrink without a copy of the state, and survive one.
+#[test]
+fn files_of_values_follow_their_live_data() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
+    let (endpoints, data_dir) = (cluster.endpoints(), cluster.members()[0].data_dir().to_owned());
+    let (caller, before) = (Caller::new(&endpoints)?, states(&data_dir)?);
+    let hold = |values: usize| {
+        wait::ok("the files have the live values and little else", || {
+            let (bytes, live) = (file_bytes(&value_files(&data_dir)?)?, (values * LARGE) as u64);
+            ensure!((live..live * 3 / 2).contains(&bytes), "{bytes} bytes for {live}");
+            Ok(())
+        })
+    };
+    leave_gaps(&caller, 0, 200, LARGE)?;
+    hold(20)?;
+    leave_gaps(&caller, 1, 3000, LARGE)?;
+    hold(320)?;
+    ensure!(states(&data_dir)? == before, "the whole state was copied");
+
+    let (expected, _) = caller.all(&endpoints[0], "gaps/")?;
+    defragment(&endpoints[0], PATIENCE)?;
+    wait::until("the old state is deleted", || Ok(states(&data_dir)?.is_disjoint(&before)))?;
+    leave_gaps(&caller, 2, 200, LARGE)?;
+    cluster.member(0).kill()?;
+    cluster.member(0).restart()?;
+    let (found, _) = caller.all(&endpoints[0], "gaps/")?;
+    ensure!(found.len() == 340 && found.starts_with(&expected), "values have changed");
+    hold(340)
+}
+
 /// Members free space without a request, while clients write.
 #[test]
 fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
@@ -146,7 +178,7 @@ fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
         .collect::<Result<_, _>>()?;
     let shape = Shape { prefix: "w".to_owned(), writers: 4, value_bytes: 300 };
     let load = Load::start(&endpoints, shape)?;
-    leave_gaps(&caller, 0, 15_000, LARGE)?;
+    leave_gaps(&caller, 0, 30_000, MEDIUM)?;
     for (member, before) in cluster.members().iter().zip(&before) {
         wait_for_another(member.data_dir(), before, || false)?;
         member.wait_log_for("freed disk space", PATIENCE)?;

@@ -47,9 +47,11 @@ fn cut(kind: Kind, members: usize) -> anyhow::Result<()> {
         let endpoints = cluster.endpoints();
         let caller = Caller::new(&endpoints)?;
         let mut ledger = Ledger::default();
-        for round in 0..runs(2) {
+        for round in 0..runs(3) {
             let prefix = format!("c{round:03}/");
-            let shape = Shape { prefix, writers: 8, value_bytes: 500 };
+            // Large values go into files of their own.
+            let value_bytes = if round % 2 == 0 { 5000 } else { 500 };
+            let shape = Shape { prefix, writers: 8, value_bytes };
             let load = Load::start(&endpoints, shape)?;
             load.wait_acknowledged(random.random_range(50..800))?;
             disk.cut_power()?;

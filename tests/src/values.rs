@@ -1,5 +1,9 @@
 //! Large values. A repeated byte would take no space in the log, in the store or between members.
 
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -20,4 +24,24 @@ pub fn object(number: u64) -> Vec<u8> {
         (0..OBJECT_BYTES).map(|_| workload.random_range(b'a'..=b'z')).collect();
     value[100..120].copy_from_slice(format!("{number:020}").as_bytes());
     value
+}
+
+/// The directory of a member's live state; an error while there are two.
+pub fn state_dir(data_dir: &Path) -> Result<PathBuf> {
+    let is_state = |name: &str| name.starts_with("state-") && !name.contains("broken");
+    let entries = fs::read_dir(data_dir.join("member"))?.flatten();
+    let mut states = entries.filter(|entry| is_state(&entry.file_name().to_string_lossy()));
+    let state = states.next().context("a member has a state")?;
+    ensure!(states.next().is_none(), "the old state is not deleted yet");
+    Ok(state.path())
+}
+
+/// The files with a member's large values.
+pub fn value_files(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    fs::read_dir(state_dir(data_dir)?.join("values"))?.map(|entry| Ok(entry?.path())).collect()
+}
+
+/// The sum of the lengths of these files.
+pub fn file_bytes(files: &[PathBuf]) -> Result<u64> {
+    files.iter().map(|file| Ok(fs::metadata(file)?.len())).sum()
 }

@@ -22,6 +22,7 @@ use kvd_core::command::Membership;
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId, Revision};
 use kvd_core::limits::COUNTER_MAX;
 use kvd_core::member_id;
+use kvd_core::mvcc::LargeBlock;
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::founding::Founding;
 use kvd_etcd_files::SnapshotFile;
@@ -191,10 +192,11 @@ pub fn write_first_state(
                 data_dir.require(Format::of_rows(table))?;
                 store.put_row(table, &id, &row)?;
             }
-            Piece::Block { id, block } => {
-                data_dir.require(Format::of_block(&block))?;
-                store.put_block(id, &block)?;
+            Piece::Block { id, block } if LargeBlock::is_one(&block) => {
+                data_dir.require(Format::Fourth)?;
+                store.put_large(id, &block)?;
             }
+            Piece::Block { id, block } => store.put_block(id, &block)?,
             Piece::Header { .. } | Piece::End => {}
         }
         Ok(())

@@ -61,6 +61,8 @@ pub enum Table {
     /// Dictionaries that were removed, but that blocks still need. The rows differ between members, so no hash includes
     /// them.
     Retired = 13,
+    /// Files with large values: number to checksums and dead blocks. Only the store sees these rows.
+    ValueFile = 14,
 }
 
 impl Table {
@@ -80,6 +82,7 @@ impl Table {
             Self::Writer,
             Self::Dictionary,
             Self::Retired,
+            Self::ValueFile,
         ];
         all.into_iter().find(|table| *table as u8 == number)
     }
@@ -152,7 +155,8 @@ pub trait CheckpointStore: Send + Sync {
     /// The last committed meta; `None` in a new store.
     fn meta(&self) -> Result<Option<Meta>, StoreError>;
 
-    /// Visits every block that the last meta covers, in order of its first change.
+    /// Visits every block that the last meta covers, in order of its first change. Of a large block, it may give only the
+    /// [outline](crate::mvcc::LargeBlock::outline).
     fn blocks(
         &self,
         visit: &mut dyn FnMut(BlockId, Bytes) -> Result<(), StoreError>,
@@ -185,4 +189,14 @@ pub trait CheckpointStore: Send + Sync {
 
     /// Recently written data will hardly be read again, so the operating system need not keep it in memory.
     fn expect_no_reads(&self);
+
+    /// Whether a read has found damage, so that a start must verify all values.
+    fn is_suspect(&self) -> bool {
+        false
+    }
+
+    /// Sets that, durably. A store that no member starts from need not remember it.
+    fn set_suspect(&self, _is_suspect: bool) -> Result<(), StoreError> {
+        Ok(())
+    }
 }

@@ -8,9 +8,9 @@ pub const BLOCK_RECORDS_MAX: usize = 16;
 /// it never syncs, so items stay far below that size.
 pub const BLOCK_BYTES_MAX: usize = 6 * 1024;
 
-/// Bytes from which a value is compressed. It then has a block of its own, which would cost a smaller value more time and
-/// memory than it saves.
-pub const COMPRESSED_VALUE_BYTES_MIN: usize = 2 << 10;
+/// Bytes from which a value is compressed, and stored apart from its key. It then has a block of its own, which would cost
+/// a smaller value more time and memory than it saves.
+pub const LARGE_VALUE_BYTES: usize = 2 << 10;
 
 /// Plain bytes of all compressed values of one entry. Further values stay plain, and an entry that claims more is refused
 /// with `NotDecompressed`.

@@ -152,6 +152,21 @@ mutants! {
     /// Only the member that proposed a compaction compacts.
     CompactionLocal = "compaction-local",
 
+    // Large values.
+
+    /// A checkpoint names a file of values whose content is not synced.
+    ValueFileUnsynced = "value-file-unsynced",
+    /// A checkpoint names a file of values whose directory is not synced.
+    ValueFileNameUnsynced = "value-file-name-unsynced",
+    /// A file of values is deleted before the checkpoint that frees it is durable.
+    ValueFileDeletedEarly = "value-file-deleted-early",
+    /// A merged file keeps the blocks that were freed while it was written: after a restart, deleted keys return.
+    MergeRevivesBlocks = "merge-revives-blocks",
+    /// A read that finds damage leaves no note: the member starts with that state again and again, and never repairs it.
+    DamageForgotten = "damage-forgotten",
+    /// A removed dictionary is not stored, although blocks still need it: the member cannot open its state.
+    RetiredDictionaryLost = "retired-dictionary-lost",
+
     // Leases.
 
     /// If a lease with several keys ends, one key remains.

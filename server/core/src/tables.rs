@@ -226,7 +226,12 @@ impl Tables {
             Table::Quota => Arc::make_mut(&mut self.quotas).recover(id, row)?,
             Table::Writer => Arc::make_mut(&mut self.quotas).writers.recover(id, &row)?,
             Table::Dictionary => Arc::make_mut(&mut self.dictionaries).recover(id, &row)?,
-            Table::Lease | Table::Dead | Table::Session | Table::Answer | Table::Retired => {}
+            Table::Lease
+            | Table::Dead
+            | Table::Session
+            | Table::Answer
+            | Table::Retired
+            | Table::ValueFile => {}
         }
         Ok(())
     }

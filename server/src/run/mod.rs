@@ -23,6 +23,7 @@ use kvd_net::encryption::Encryption;
 use kvd_net::listen::{self, ConnectionLimits, Endpoint, Guard};
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::datadir::call_off_start;
+use kvd_storage::datadir::has_suspect_state;
 use kvd_telemetry::logs::mute_consensus;
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
@@ -53,7 +54,8 @@ pub enum Ending {
     Stopped,
     /// The member was removed from the cluster.
     Removed,
-    /// The member's state differs from the majority's, or its log is damaged. After a restart it fetches another state.
+    /// The member's state differs from the majority's, or its log or a value is damaged. After a restart it fetches
+    /// another state.
     Rebuild,
 }
 
@@ -82,7 +84,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         let node = tokio::select! {
             // The start fails too if consensus reads a damaged entry, but only this reason asks for a restart.
             biased;
-            reason = fatal.raised() => return ending_for(&reason, &told_to_stop),
+            reason = fatal.raised() => return ending_for(&reason, &config, &told_to_stop),
             node = start(&config, &mut ports, encryption, shared) => node?,
             never = systemd::keep_alive() => match never {},
             // No client was served yet, and the durable state is unchanged.
@@ -103,7 +105,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             () = told_to_stop.begun() => {}
             () = node.fence().rebuild_asked() => {}
             () = node.removed() => removed = true,
-            reason = fatal.raised() => return ending_for(&reason, &told_to_stop),
+            reason = fatal.raised() => return ending_for(&reason, &config, &told_to_stop),
         }
         if removed || told_to_stop.is_begun() {
             systemd::stopping();
@@ -133,11 +135,20 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
 }
 
 /// How the process ends after a fatal error.
-fn ending_for(reason: &FatalError, told_to_stop: &Shutdown) -> anyhow::Result<Ending> {
-    if !reason.is::<Restart>() || told_to_stop.is_begun() {
+fn ending_for(
+    reason: &FatalError,
+    config: &Config,
+    told_to_stop: &Shutdown,
+) -> anyhow::Result<Ending> {
+    if told_to_stop.is_begun() {
+        bail!("{reason}");
+    } else if reason.is::<Restart>() {
+        tracing::warn!(%reason, "restarting to repair the log");
+    } else if has_suspect_state(&config.data_dir) {
+        tracing::error!(%reason, "restarting to repair the state");
+    } else {
         bail!("{reason}");
     }
-    tracing::warn!(%reason, "restarting to repair the log");
     Ok(Ending::Rebuild)
 }
 

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use kvd_core::codec::Format;
 use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 
-pub use self::aside::call_off_start;
+pub use self::aside::{call_off_start, has_suspect_state};
 use self::beside::BESIDE;
 pub use self::beside::NewMemberDir;
 pub use self::error::DataDirError;

@@ -64,6 +64,8 @@ pub trait Disk: Send + Sync {
 pub trait DiskFile: Send + Sync {
     /// Reads at most `buffer.len()` bytes; fewer only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// Lets the device begin to read these bytes, and does not wait for it.
+    fn read_soon(&self, _offset: u64, _len: u64) {}
     /// Writes all bytes.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Current length in bytes.

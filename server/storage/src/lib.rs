@@ -6,6 +6,7 @@
 //!   LOCK  FORMAT  CURRENT     datadir: one process, one owner, which state is live
 //!   wal/<seq>.seg             log: entries, vote, committed; one frame a group commit
 //!   state-<n>/                sled_store: immutable rows, then their meta
+//!   state-<n>/values/         split_store: immutable files of large values, which rows name
 //!   ballast                   space: room to finish a checkpoint on a full disk
 //! ```
 //! Guarantees: a callback or a return reports "durable" only after a sync that reaches the device. After a power cut, a
@@ -21,3 +22,4 @@ pub mod log;
 pub mod receive;
 pub mod sled_store;
 pub mod space;
+pub mod split_store;

@@ -5,30 +5,46 @@
 //! they arrive. Nothing counts until [`Receiver::finish`] has made everything durable and verified it against the meta.
 //! If a receiver is dropped earlier, the next start deletes its directory.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Meta, StoreError, Table};
 
+use crate::fs::RealDisk;
 use crate::sled_store::{Bulk, SledStore};
+use crate::split_store::Filling;
 
 /// A state directory that is being filled.
 pub struct Receiver {
     bulk: Bulk,
+    files: Filling,
 }
 
 impl Receiver {
     /// Fills an empty store.
     pub fn new(store: SledStore) -> Result<Self, StoreError> {
-        Ok(Self { bulk: Bulk::new(store)? })
+        Ok(Self {
+            files: Filling::new(Arc::new(RealDisk::new(store.dir()))),
+            bulk: Bulk::new(store)?,
+        })
     }
 
     /// Fills an empty store while no member runs here, so that no log waits for the device.
     pub fn alone(store: SledStore) -> Result<Self, StoreError> {
-        Ok(Self { bulk: Bulk::alone(store)? })
+        Ok(Self {
+            files: Filling::alone(Arc::new(RealDisk::new(store.dir()))),
+            bulk: Bulk::alone(store)?,
+        })
     }
 
     /// Adds a block. Its sequence must not be above the meta's.
     pub fn put_block(&mut self, id: BlockId, block: &Bytes) -> Result<(), StoreError> {
         self.bulk.block(id, block)
+    }
+
+    /// Adds a [large block](kvd_core::mvcc::LargeBlock::is_one) to a file of values, which needs the fourth format.
+    pub fn put_large(&mut self, id: BlockId, block: &[u8]) -> Result<(), StoreError> {
+        self.files.put(id, block)
     }
 
     /// Adds a table row; each id may occur only once.
@@ -37,7 +53,9 @@ impl Receiver {
     }
 
     /// Makes the state durable and returns its store, ready to become the live one.
-    pub fn finish(self, meta: Meta) -> Result<SledStore, StoreError> {
+    pub fn finish(mut self, meta: Meta) -> Result<SledStore, StoreError> {
+        let (meta, rows) = self.files.finish(&meta)?;
+        rows.iter().try_for_each(|(id, row)| self.bulk.row(Table::ValueFile, id, row))?;
         self.bulk.finish(meta)
     }
 }

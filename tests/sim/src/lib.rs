@@ -61,6 +61,12 @@ pub const FOUND_BY_SCENES: &[(&str, &str)] = &[
     ("sick-without-better", "sick::all_frozen"),
     ("stall-unnoticed", "sick::frozen_follower"),
     ("torn-tail-refused", "disaster::a_member_starts_with_a_torn_frame"),
+    ("value-file-unsynced", VALUES),
+    ("value-file-name-unsynced", VALUES),
+    ("value-file-deleted-early", VALUES),
+    ("merge-revives-blocks", VALUES),
+    ("retired-dictionary-lost", VALUES),
+    ("damage-forgotten", "values::a_flipped_bit_is_never_served_and_the_next_start_refuses_it"),
     ("quota-counts-remains", QUOTAS),
     ("quota-never-freed", QUOTAS),
     ("quota-only-foreseen", QUOTAS),
@@ -90,3 +96,6 @@ const QUOTAS: &str = "quota::all_members_decide_alike";
 
 /// The simulation of backups.
 const BACKUPS: &str = "backups::a_restore_is_exact_or_refused";
+
+/// The simulation of files of values.
+const VALUES: &str = "values::power_cuts_and_full_disks_lose_no_value";

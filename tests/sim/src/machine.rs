@@ -11,6 +11,7 @@ mod recovery;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::ids::{Index, MemberId};
 use kvd_member::node::Node;
 use kvd_member::stores::Stores;

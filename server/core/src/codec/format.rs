@@ -29,7 +29,7 @@ pub enum Format {
     Second = 2,
     /// Adds quotas of prefixes and users.
     Third = 3,
-    /// Adds compressed values and their dictionaries.
+    /// Adds compressed values, their dictionaries, and files of large values.
     Fourth = 4,
 }
 
@@ -76,7 +76,7 @@ impl Format {
             | Table::Answer => Self::First,
             Table::Auth => Self::Second,
             Table::Quota | Table::Writer => Self::Third,
-            Table::Dictionary | Table::Retired => Self::Fourth,
+            Table::Dictionary | Table::Retired | Table::ValueFile => Self::Fourth,
         }
     }
 }

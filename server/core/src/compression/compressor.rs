@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::sketch::{BINS, Sketch};
 use super::{Dictionaries, compress};
 use crate::command::{Command, Compressed, Put};
-use crate::limits::{COMPRESSED_BYTES_MAX, COMPRESSED_VALUE_BYTES_MIN};
+use crate::limits::{COMPRESSED_BYTES_MAX, LARGE_VALUE_BYTES};
 
 /// The similarity from which a dictionary is used. Below it, the value would mostly keep the dictionary from being
 /// removed.
@@ -140,5 +140,5 @@ impl Memory {
 }
 
 fn is_large(value: &[u8]) -> bool {
-    (COMPRESSED_VALUE_BYTES_MIN..=COMPRESSED_BYTES_MAX).contains(&value.len())
+    (LARGE_VALUE_BYTES..=COMPRESSED_BYTES_MAX).contains(&value.len())
 }

@@ -8,18 +8,21 @@
 //! A record whose value is compressed has a block of its own, with another version: see [`CompressedBlock`].
 
 mod compressed;
+mod outline;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 pub(crate) use self::compressed::CompressedBlock;
+pub use self::outline::LargeBlock;
+pub(crate) use self::outline::{Outline, Recovered, Summary};
 use super::record::Record;
 use crate::checkpoint::BlockId;
 use crate::codec::wire::{Reader, Writer, put_varint};
 use crate::codec::{COMPRESSED_BLOCK, DecodeError};
 use crate::ids::ChangeId;
-use crate::limits::BLOCK_RECORDS_MAX;
+use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, LARGE_VALUE_BYTES};
 use crate::outcome::Fatal;
 
 /// Version of the block format.
@@ -31,6 +34,13 @@ const CRC_BYTES: usize = 4;
 const RECORD_HEAD_BYTES_MAX: usize = 21;
 
 const _: () = assert!(BLOCK_RECORDS_MAX <= 16, "a block's dead records are a mask of 16 bits");
+
+/// The bytes of a block that a record takes from others. A large one takes all, so that its value can be compressed, moved
+/// and freed alone.
+pub(crate) fn room_for(record: &Record) -> usize {
+    let bytes = record.bytes.len();
+    if bytes < LARGE_VALUE_BYTES { bytes } else { bytes.max(BLOCK_BYTES_MAX) }
+}
 
 /// Encodes consecutive records.
 pub(crate) fn encode(records: &[Record]) -> Bytes {
@@ -75,25 +85,6 @@ pub(crate) enum Stored {
     Compressed(CompressedBlock),
 }
 
-/// The key index takes these fields from a record.
-pub(crate) struct Summary<'a> {
-    /// The record; without its value if that is compressed.
-    pub(crate) record: &'a Record,
-    compressed: Option<&'a CompressedBlock>,
-}
-
-impl Summary<'_> {
-    /// Bytes of the record with its plain value.
-    pub(crate) fn plain_bytes(&self) -> usize {
-        self.compressed.map_or(self.record.bytes.len(), CompressedBlock::plain_bytes)
-    }
-
-    /// See [`Record::live_hash`].
-    pub(crate) fn live_hash(&self) -> u64 {
-        self.compressed.map_or_else(|| self.record.live_hash(), CompressedBlock::live_hash)
-    }
-}
-
 impl Stored {
     /// Verifies and reads a block of any version.
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
@@ -121,13 +112,12 @@ impl Stored {
         }
     }
 
-    /// One for each record, in order.
-    pub(crate) fn summaries(&self) -> impl ExactSizeIterator<Item = Summary<'_>> {
-        let (records, compressed) = match self {
-            Self::Plain(block) => (block.records(), None),
-            Self::Compressed(block) => (std::slice::from_ref(block.outline()), Some(block)),
-        };
-        records.iter().map(move |record| Summary { record, compressed })
+    /// About the bytes of its records with their plain values.
+    pub(crate) fn plain_bytes(&self) -> usize {
+        match self {
+            Self::Plain(block) => block.bytes.len(),
+            Self::Compressed(block) => block.plain_bytes(),
+        }
     }
 }
 

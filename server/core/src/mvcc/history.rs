@@ -27,16 +27,17 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::cache::BlockCache;
-use self::dictionaries::Kept;
+use self::dictionaries::{Kept, Known};
 use self::directory::{Directory, Slot};
 pub use self::merge::Sparse;
 pub use self::run::Run;
 pub use self::scrub::{Converted, Scrubbed};
-use super::block::{Block, Stored};
+use super::block::{Block, Stored, room_for};
 use super::record::Record;
 use crate::checkpoint::{BlockId, CheckpointStore, StoreError};
 use crate::ids::{ChangeId, Index, Revision};
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX};
+use crate::mutants::{Mutant, active};
 use crate::outcome::{Fatal, ReadError};
 
 /// Where a read may look for data.
@@ -105,7 +106,7 @@ impl History {
     /// Appends a change, later than all before, and returns its position in its block.
     pub(crate) fn push(&self, record: Record) -> u8 {
         let mut parts = self.parts_mut();
-        let bytes = record.bytes.len();
+        let bytes = room_for(&record);
         if !parts.open.is_empty() && parts.open_bytes + bytes > BLOCK_BYTES_MAX {
             parts.seal();
         }
@@ -227,8 +228,32 @@ impl History {
     /// Reads a block from the store; `None` if it was freed.
     fn read(&self, id: BlockId) -> Result<Option<Arc<Block>>, Fatal> {
         let known = self.known();
-        let bytes = self.store.block(id).map_err(StoreError::into_fatal)?;
-        bytes.map(|bytes| known.open(&Stored::decode_as(id, bytes)?)).transpose()
+        let block = self.read_stored(&[id])?.pop().flatten();
+        block.map(|block| self.open(&known, &block)).transpose()
+    }
+
+    /// Reads and verifies blocks, given in order, without decompressing them.
+    fn read_stored(&self, ids: &[BlockId]) -> Result<Vec<Option<Stored>>, Fatal> {
+        let read = self.store.some_blocks(ids).map_err(StoreError::into_fatal);
+        let decode = |(id, bytes): (&BlockId, Option<_>)| {
+            bytes.map(|it| Stored::decode_as(*id, it)).transpose()
+        };
+        read.and_then(|read| ids.iter().zip(read).map(decode).collect())
+            .map_err(|error| self.noted(error))
+    }
+
+    /// A block with its plain values.
+    pub(crate) fn open(&self, known: &Known, block: &Stored) -> Result<Arc<Block>, Fatal> {
+        known.open(block).map_err(|error| self.noted(error))
+    }
+
+    /// Tells the store of damage, which the next start would not find by itself.
+    fn noted(&self, error: Fatal) -> Fatal {
+        if matches!(error, Fatal::Store(_)) && !active(Mutant::DamageForgotten) {
+            // Otherwise the next read of the block tries again.
+            let _noted = self.store.set_suspect(true);
+        }
+        error
     }
 
     fn parts(&self) -> RwLockReadGuard<'_, Parts> {

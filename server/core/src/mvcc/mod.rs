@@ -30,6 +30,7 @@ pub(crate) mod write;
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+pub use self::block::LargeBlock;
 use self::history::History;
 use self::index::KeyIndex;
 use crate::lease::table::Leases;

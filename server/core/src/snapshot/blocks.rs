@@ -73,7 +73,8 @@ impl Blocks {
                     self.ready.push_back((id, block.bytes().clone()));
                 }
                 block => {
-                    for record in run.known.open(block)?.records() {
+                    for record in self.view.parts.shared.history.open(&run.known, block)?.records()
+                    {
                         if self.includes(from, record)? {
                             self.ready.extend(self.packer.push(record.clone()));
                         }

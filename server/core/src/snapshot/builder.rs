@@ -120,12 +120,12 @@ impl Filling {
     /// Adds a record. Returns whether it begins a new block.
     fn add(&mut self, record: &Record) -> bool {
         let fits = (1..BLOCK_RECORDS_MAX).contains(&self.records)
-            && self.bytes + record.bytes.len() <= BLOCK_BYTES_MAX;
+            && self.bytes + block::room_for(record) <= BLOCK_BYTES_MAX;
         if !fits {
             *self = Self::default();
         }
         self.records += 1;
-        self.bytes += record.bytes.len();
+        self.bytes += block::room_for(record);
         !fits
     }
 }

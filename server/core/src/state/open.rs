@@ -1,7 +1,8 @@
 //! Opening: rebuilds the state from the rows and blocks of the last checkpoint, and trusts none of them.
 //!
 //! Every checksum, every count and the live hash must agree with the checkpoint's meta. Otherwise this member must not
-//! serve the state: it has to be replaced. Compressed values stay compressed: their blocks have their length and hash.
+//! serve the state: it has to be replaced. Large values are not read, because their outlines have their length and hash,
+//! unless a read has found damage since the last start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use crate::command::Membership;
 use crate::compression::Dictionary;
 use crate::ids::{ChangeId, LeaseId, LogId, Revision};
 use crate::mutants::{Mutant, active};
-use crate::mvcc::block::{Stored, Summary};
+use crate::mvcc::block::{Recovered, Summary};
 use crate::mvcc::history::History;
 use crate::mvcc::index::{Latest, Version};
 use crate::mvcc::{Keys, Shared};
-use crate::outcome::Fatal;
+use crate::outcome::{Fatal, ReadError};
 use crate::sessions::{Sessions, SharedSessions};
 use crate::tables::{Rows, Tables};
 use crate::view::{Mark, StateHash, View, ViewParts};
@@ -54,6 +55,10 @@ pub(super) fn open(store: Arc<dyn CheckpointStore>, options: Options) -> Result<
     let state = assemble(&meta, shared, tables, sessions, rows);
     if state.hash().live != meta.live_hash && !active(Mutant::RowsBeforeMeta) {
         return Err(Fatal::Store("the live hash differs from the checkpoint's".into()));
+    }
+    if store.is_suspect() {
+        state.shared.history.verify().map_err(ReadError::into_fatal)?;
+        store.set_suspect(false).map_err(StoreError::into_fatal)?;
     }
     Ok(state)
 }
@@ -208,7 +213,7 @@ impl Recovery<'_> {
     /// Reads a block that `later` more follow.
     fn block(&mut self, id: BlockId, bytes: Bytes, later: u64) -> Result<(), Fatal> {
         let dead = self.dead.remove(&(id.first, id.sequence)).unwrap_or(0);
-        let block = Stored::decode_as(id, bytes)?;
+        let block = Recovered::decode(id, bytes)?;
         self.shared.history.recover(id, &block, dead, later)?;
         let mut keys = self.shared.write();
         for (place, summary) in (0_u8..).zip(block.summaries()) {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
+use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::codec::Format;
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_storage::datadir::{DataDir, FoundLog};

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_core::checkpoint::StoreError;
+use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
 use kvd_core::ids::{Index, LogId};
 use kvd_core::state::State;
 use kvd_net::shutdown::Shutdown;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvd_config::Topology;
+use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::{ClusterId, Index, MemberId, Revision, Term};
 use kvd_core::sessions::RequestCounts;

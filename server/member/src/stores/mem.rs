@@ -1,5 +1,5 @@
 //! Stores in memory, which tests and the simulator use in place of sled. A simulated crash keeps exactly what was
-//! committed, even in the middle of a commit.
+//! committed, even in the middle of a commit. Large values are in real files of values, on a simulated disk.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,10 @@ use bytes::Bytes;
 use kvd_core::checkpoint::mem::{Fault, MemStore};
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
+use kvd_core::mvcc::LargeBlock;
 use kvd_core::state::State;
+use kvd_storage::fs::SimDisk;
+use kvd_storage::split_store::{Filling, SplitStore};
 
 use super::turns::Turn;
 use super::{FinishedStore, NewStore, Renewal, Renewed, Stores};
@@ -19,38 +22,59 @@ const RENEWAL_STEPS: u32 = 50;
 /// The stores of one simulated member; clones share them.
 #[derive(Clone)]
 pub struct MemStores {
-    live: Arc<Mutex<Arc<MemStore>>>,
+    live: Arc<Mutex<Stored>>,
     installs: Arc<AtomicU64>,
+}
+
+/// The store of one state, and its parts.
+#[derive(Clone)]
+struct Stored {
+    store: Arc<SplitStore>,
+    inner: Arc<MemStore>,
+    disk: SimDisk,
+}
+
+impl Stored {
+    fn open(inner: MemStore, disk: SimDisk) -> Self {
+        let inner = Arc::new(inner);
+        let store = SplitStore::open(Arc::clone(&inner) as _, Arc::new(disk.clone()));
+        Self {
+            store: Arc::new(store.expect("a power cut leaves the files of the last commit")),
+            inner,
+            disk,
+        }
+    }
 }
 
 impl MemStores {
     /// A member that never had a checkpoint.
     #[must_use]
     pub fn new() -> Self {
-        Self::of(MemStore::new())
+        Self::of(Stored::open(MemStore::new(), SimDisk::new()))
     }
 
     /// What is left after the process died.
     #[must_use]
     pub fn crash(&self) -> Self {
-        Self::of(self.lock().crash())
+        let Stored { inner, disk, .. } = &*self.lock();
+        Self::of(Stored::open(inner.crash(), disk.crash(inner.commits())))
     }
 
     /// Decides how the next commit to the live store ends. After [`Fault::BeforeMeta`] the machine has no power
     /// ([`Self::is_cut`]): what it still syncs until the simulated crash counts as synced while the commit was running.
     pub fn fail_next_commit(&self, fault: Fault) {
-        self.lock().fail_next(fault);
+        self.lock().inner.fail_next(fault);
     }
 
     /// Cancels the fault that was set for the next commit.
     pub fn heal(&self) {
-        self.lock().heal();
+        self.lock().inner.heal();
     }
 
     /// Whether the power failed in the middle of a commit.
     #[must_use]
     pub fn is_cut(&self) -> bool {
-        self.lock().is_cut()
+        self.lock().inner.is_cut()
     }
 
     /// How many received states have replaced the live store since the last crash.
@@ -59,11 +83,11 @@ impl MemStores {
         self.installs.load(Ordering::Relaxed)
     }
 
-    fn of(store: MemStore) -> Self {
-        Self { live: Arc::new(Mutex::new(Arc::new(store))), installs: Arc::default() }
+    fn of(stored: Stored) -> Self {
+        Self { live: Arc::new(Mutex::new(stored)), installs: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Arc<MemStore>> {
+    fn lock(&self) -> MutexGuard<'_, Stored> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -75,13 +99,14 @@ impl Default for MemStores {
 }
 
 impl Stores for MemStores {
-    fn live(&self) -> Arc<dyn CheckpointStore> {
-        Arc::clone(&*self.lock()) as _
+    fn live(&self) -> Arc<SplitStore> {
+        Arc::clone(&self.lock().store)
     }
 
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
-        let (blocks, rows) = (Vec::new(), Vec::new());
-        Ok(Box::new(New { blocks, rows, stores: self.clone() }))
+        let (blocks, rows, disk) = (Vec::new(), Vec::new(), SimDisk::new());
+        let files = Filling::new(Arc::new(disk.clone()));
+        Ok(Box::new(New { blocks, rows, files, disk, stores: self.clone() }))
     }
 
     fn renew(&self, _needed_bytes: u64, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
@@ -121,11 +146,16 @@ impl Renewal for InPlace {
 struct New {
     blocks: Vec<(BlockId, Bytes)>,
     rows: Vec<(Table, Bytes, Option<Bytes>)>,
+    files: Filling,
+    disk: SimDisk,
     stores: MemStores,
 }
 
 impl NewStore for New {
     fn put_block(&mut self, id: BlockId, block: Bytes) -> Result<(), StoreError> {
+        if LargeBlock::is_one(&block) {
+            return self.files.put(id, &block);
+        }
         self.blocks.push((id, block));
         Ok(())
     }
@@ -135,30 +165,32 @@ impl NewStore for New {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError> {
+    fn finish(mut self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError> {
+        let (meta, files) = self.files.finish(meta)?;
+        self.rows.extend(files.into_iter().map(|(id, row)| (Table::ValueFile, id, Some(row))));
         let store = MemStore::new();
         store.commit(&Checkpoint {
-            meta: meta.clone(),
+            meta,
             blocks: self.blocks,
             rows: self.rows,
             freed: Vec::new(),
         })?;
-        Ok(Box::new(Finished { store: Arc::new(store), stores: self.stores }))
+        Ok(Box::new(Finished { stored: Stored::open(store, self.disk), stores: self.stores }))
     }
 }
 
 struct Finished {
-    store: Arc<MemStore>,
+    stored: Stored,
     stores: MemStores,
 }
 
 impl FinishedStore for Finished {
     fn store(&self) -> Arc<dyn CheckpointStore> {
-        Arc::clone(&self.store) as _
+        Arc::clone(&self.stored.store) as _
     }
 
     fn make_live(&self) -> Result<(), StoreError> {
-        *self.stores.lock() = Arc::clone(&self.store);
+        *self.stores.lock() = self.stored.clone();
         self.stores.installs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -179,7 +211,7 @@ mod tests {
         stores.fail_next_commit(Fault::BeforeMeta);
         let second = checkpoint(2).delete(Table::Lease, "7").build();
         assert!(matches!(stores.live().commit(&second), Err(StoreError::Failed(_))));
-        assert!(stores.is_cut() && stores.live().meta().is_err());
+        assert!(stores.is_cut() && content(&*stores.live()).is_err());
         let survivor = stores.crash();
         assert!(!survivor.is_cut());
         assert_eq!(content(&*survivor.live()).unwrap(), before);

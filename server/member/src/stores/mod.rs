@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::state::State;
+use kvd_storage::split_store::SplitStore;
 
 use self::turns::Turn;
 
@@ -27,14 +28,14 @@ pub struct LiveState {
 /// The stores of one member.
 pub trait Stores: Send + Sync {
     /// The live store.
-    fn live(&self) -> Arc<dyn CheckpointStore>;
+    fn live(&self) -> Arc<SplitStore>;
 
     /// A new, empty store, not yet live. One that never becomes live is deleted at the next start.
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError>;
 
-    /// Begins to rewrite the live store without its garbage, while it stays in use. Only one new store is built at a
-    /// time, for any purpose: `turn` is held until nothing is written any more. Fails if fewer than `needed_bytes` are
-    /// free.
+    /// Begins to rewrite the live store without its garbage, while it stays in use; files of values are not copied. Only
+    /// one new store is built at a time, for any purpose: `turn` is held until nothing is written any more.
+    /// Fails if fewer than `needed_bytes` are free.
     fn renew(&self, needed_bytes: u64, turn: Turn) -> Result<Box<dyn Renewal>, StoreError>;
 
     /// Tries again to open the state that was set aside because it could not be opened, if there is one, and makes it

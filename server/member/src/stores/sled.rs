@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
+use kvd_core::mvcc::LargeBlock;
 use kvd_core::outcome::Fatal;
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDir, DataDirError};
-use kvd_storage::fs::Disk;
+use kvd_storage::fs::{Disk, RealDisk};
 use kvd_storage::receive::Receiver;
 use kvd_storage::sled_store::{Copied, OpenError, Rewrite, SledStore, StoreOptions};
+use kvd_storage::split_store::SplitStore;
 use kvd_telemetry::metrics::Meters;
 use prometheus_client::metrics::histogram::Histogram;
 
@@ -33,9 +35,24 @@ struct Shared {
     /// Held while another state becomes the live one, on the device and in this process.
     data_dir: Mutex<DataDir>,
     disk: Arc<dyn Disk>,
-    live: Mutex<Arc<Home>>,
+    live: Mutex<Stored>,
     /// Duration of syncs, in seconds.
     syncs: Histogram,
+}
+
+/// The store of one state, and its part in sled.
+#[derive(Clone)]
+struct Stored {
+    store: Arc<SplitStore>,
+    home: Arc<Home>,
+}
+
+impl Stored {
+    fn open(sled: Arc<SledStore>) -> Result<Self, StoreError> {
+        let disk = Arc::new(RealDisk::new(sled.dir()));
+        let home = Home::new(Folder::new(sled));
+        Ok(Self { store: Arc::new(SplitStore::open(Arc::clone(&home) as _, disk)?), home })
+    }
 }
 
 /// Whether a store is the live one.
@@ -69,7 +86,7 @@ fn open_live(
     data_dir: &mut DataDir,
     disk: &Arc<dyn Disk>,
     syncs: &Histogram,
-) -> Result<(Arc<Home>, State), OpenError> {
+) -> Result<(Stored, State), OpenError> {
     let root = data_dir.root().to_owned();
     let at = |error| unusable(&root, error);
     if let Some(path) = data_dir.state() {
@@ -91,16 +108,16 @@ fn open_state(
     path: &Path,
     disk: &Arc<dyn Disk>,
     syncs: &Histogram,
-) -> Result<(Arc<Home>, State), OpenError> {
+) -> Result<(Stored, State), OpenError> {
     let options = store_options(disk, IsLive::new(AtomicBool::new(true)), syncs);
     SledStore::open_and_read(path, options, |store| {
-        let home = Home::new(Folder::new(store));
-        let state = State::open(Arc::clone(&home) as _, StateOptions::DEFAULT);
+        let stored = Stored::open(store)?;
+        let state = State::open(Arc::clone(&stored.store) as _, StateOptions::DEFAULT);
         let state = state.map_err(|error| match error {
             Fatal::Device(reason) => StoreError::Failed(reason),
             broken => StoreError::Corrupt(broken.to_string()),
         })?;
-        Ok((home, state))
+        Ok((stored, state))
     })
 }
 
@@ -136,7 +153,7 @@ impl Shared {
         self.data_dir.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn live(&self) -> MutexGuard<'_, Arc<Home>> {
+    fn live(&self) -> MutexGuard<'_, Stored> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -166,7 +183,7 @@ struct NewFolder {
 
 impl NewFolder {
     /// Makes the store the live one, durably; `take` then puts it in place of the old one in this process.
-    fn switch(&self, take: impl FnOnce(&mut Arc<Home>)) -> Result<(), StoreError> {
+    fn switch(&self, take: impl FnOnce(&mut Stored)) -> Result<(), StoreError> {
         let mut data_dir = self.shared.data_dir();
         data_dir.switch(self.number).map_err(failed)?;
         self.is_live.store(true, Ordering::Relaxed);
@@ -176,8 +193,8 @@ impl NewFolder {
 }
 
 impl Stores for SledStores {
-    fn live(&self) -> Arc<dyn CheckpointStore> {
-        Arc::clone(&*self.shared.live()) as _
+    fn live(&self) -> Arc<SplitStore> {
+        Arc::clone(&self.shared.live().store)
     }
 
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
@@ -190,9 +207,9 @@ impl Stores for SledStores {
             return Err(StoreError::NoSpace);
         }
         let (store, place) = self.shared.create()?;
-        let home = Arc::clone(&*self.shared.live());
-        let copy = Some(Rewrite::begin(home.folder().store(), store)?);
-        Ok(Box::new(Renewing { copy, home, place, turn: Some(turn) }))
+        let stored = self.shared.live().clone();
+        let copy = Some(Rewrite::begin(stored.home.folder().store(), store)?);
+        Ok(Box::new(Renewing { copy, stored, place, turn: Some(turn) }))
     }
 
     fn take_back(&self) -> Result<Option<State>, StoreError> {
@@ -200,7 +217,7 @@ impl Stores for SledStores {
         let Some(before) = data_dir.state() else { return Ok(None) };
         let Some(path) = data_dir.take_back().map_err(failed)? else { return Ok(None) };
         tracing::warn!(?path, "no member has a state to send: trying the one that was set aside");
-        let (home, state) = match open_state(&path, &self.shared.disk, &self.shared.syncs) {
+        let (stored, state) = match open_state(&path, &self.shared.disk, &self.shared.syncs) {
             Err(OpenError::Broken { reason }) => {
                 tracing::warn!(%reason, "the state that was set aside is broken");
                 return data_dir.put_back(&before).map(|()| None).map_err(failed);
@@ -208,8 +225,8 @@ impl Stores for SledStores {
             opened => opened.map_err(failed)?,
         };
         data_dir.require(state.view().format()).map_err(failed)?;
-        let empty = std::mem::replace(&mut *self.shared.live(), home);
-        empty.folder().leave();
+        let empty = std::mem::replace(&mut *self.shared.live(), stored);
+        empty.home.folder().leave();
         Ok(Some(state))
     }
 
@@ -229,7 +246,13 @@ struct New {
 
 impl NewStore for New {
     fn put_block(&mut self, id: BlockId, block: Bytes) -> Result<(), StoreError> {
-        self.place.shared.data_dir().require(Format::of_block(&block)).map_err(failed)?;
+        let mut data_dir = self.place.shared.data_dir();
+        data_dir.require(Format::of_block(&block)).map_err(failed)?;
+        let has_files = data_dir.format() >= Format::Fourth;
+        drop(data_dir);
+        if has_files && LargeBlock::is_one(&block) {
+            return self.receiver.put_large(id, &block);
+        }
         self.receiver.put_block(id, &block)
     }
 
@@ -239,25 +262,25 @@ impl NewStore for New {
     }
 
     fn finish(self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError> {
-        let folder = Folder::new(Arc::new(self.receiver.finish(meta.clone())?));
-        Ok(Box::new(Finished { home: Home::new(folder), place: self.place }))
+        let stored = Stored::open(Arc::new(self.receiver.finish(meta.clone())?))?;
+        Ok(Box::new(Finished { stored, place: self.place }))
     }
 }
 
 struct Finished {
-    home: Arc<Home>,
+    stored: Stored,
     place: NewFolder,
 }
 
 impl FinishedStore for Finished {
     fn store(&self) -> Arc<dyn CheckpointStore> {
-        Arc::clone(&self.home) as _
+        Arc::clone(&self.stored.store) as _
     }
 
     fn make_live(&self) -> Result<(), StoreError> {
         self.place.switch(|live| {
-            live.folder().leave();
-            *live = Arc::clone(&self.home);
+            live.home.folder().leave();
+            *live = self.stored.clone();
         })
     }
 }
@@ -265,7 +288,7 @@ impl FinishedStore for Finished {
 /// Copies the live state to another folder.
 struct Renewing {
     copy: Option<Rewrite>,
-    home: Arc<Home>,
+    stored: Stored,
     place: NewFolder,
     /// Held until this is dropped.
     turn: Option<Turn>,
@@ -284,14 +307,21 @@ impl Renewal for Renewing {
             Err(error) => return Err(error),
         }
         let Some(copy) = self.copy.take() else { return Ok(Renewed::Entirely) };
-        self.home.exchange(|| {
-            let folder = Folder::new(Arc::new(copy.finish()?));
-            self.place.switch(|live| {
-                assert!(Arc::ptr_eq(live, &self.home), "one store is built at a time");
-            })?;
-            Ok(folder)
-        })?;
-        Ok(Renewed::Entirely)
+        let (Stored { store, home }, place) = (&self.stored, &self.place);
+        let moved = store.move_to(Arc::new(RealDisk::new(&place.path)), |files| {
+            home.folder().link(files, &place.path)?;
+            home.exchange(|| {
+                let folder = Folder::new(Arc::new(copy.finish()?));
+                place.switch(|live| {
+                    assert!(Arc::ptr_eq(&live.home, home), "one store is built at a time")
+                })?;
+                Ok(folder)
+            })
+        });
+        match moved {
+            Err(StoreError::NoSpace) => Ok(Renewed::Vain),
+            moved => moved.map(|()| Renewed::Entirely),
+        }
     }
 
     fn give_up(mut self: Box<Self>) {

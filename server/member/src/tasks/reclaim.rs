@@ -1,8 +1,8 @@
-//! Frees disk space while the member serves. The store never shrinks by itself, so it is copied into a new one when it
-//! is mostly garbage.
+//! Frees disk space while the member serves. Files of large values are merged and deleted one by one. sled never shrinks
+//! by itself, so it is copied when it is mostly garbage.
 //!
 //! ```text
-//!   the state takes much more space than its live data, or a client asks
+//!   sled takes much more space than its live data, or a client asks
 //!     1 pack   repack sparse blocks, a few at a time; checkpoints write them
 //!     2 renew  copy the store into a new one, which becomes the live one
 //! ```
@@ -13,9 +13,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_core::checkpoint::StoreError;
+use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
 use kvd_core::view::Sparse;
 use kvd_storage::space::Level;
+use kvd_storage::split_store::SplitStore;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ use crate::stores::turns::{Turn, Turns};
 use crate::stores::{Renewed, Stores};
 use crate::threads::ReaderPool;
 
-/// Size of a state in bytes: the space it takes on disk, and its live data after compression.
+/// Size of a state's part in sled, in bytes: the space it takes on disk, and its live data.
 #[derive(Clone, Copy, Debug)]
 struct Size {
     taken: u64,
@@ -47,9 +48,11 @@ impl Size {
         let much = |usual: u64| {
             self.taken > RECLAIM_WORTH_BYTES + usual.saturating_mul(RECLAIM_RATIO_PERCENT) / 100
         };
-        // A nearly empty state says nothing about the usual space.
-        let last = last.filter(|last| last.alive >= RECLAIM_WORTH_BYTES);
         let then = last.map_or(0, |last| {
+            // A nearly empty state says nothing about the space for each byte.
+            if last.alive < RECLAIM_WORTH_BYTES {
+                return last.taken;
+            }
             let taken = u128::from(last.taken) * u128::from(self.alive);
             u64::try_from(taken / u128::from(last.alive.max(1))).unwrap_or(u64::MAX)
         });
@@ -95,7 +98,7 @@ impl Reclaim {
         self,
         mut asked: mpsc::Receiver<Defragment>,
     ) -> Result<(), ReclaimError> {
-        let mut last = None;
+        let (mut last, mut compacted) = (None, None);
         let mut not_before = Instant::now();
         loop {
             let mut askers = tokio::select! {
@@ -103,6 +106,14 @@ impl Reclaim {
                 Some(asker) = asked.recv() => vec![asker],
                 () = tokio::time::sleep(RECLAIM_LOOK) => Vec::new(),
             };
+            if !self.applier.pins().is_compacting() && !self.fence.is_raised() {
+                let mark = self.applier.published().view().compacted();
+                match self.merge_files(std::mem::replace(&mut compacted, mark) != mark).await {
+                    Ok(()) => {}
+                    Err(error @ ReclaimError::Fatal(_)) => return Err(error),
+                    Err(reason) => tracing::debug!(%reason, "files of values will be merged later"),
+                }
+            }
             let before = self.size().await;
             if before.taken > HISTORY_BYTES {
                 self.uncache_history().await;
@@ -144,8 +155,49 @@ impl Reclaim {
 
     async fn pack_and_renew(&self) -> Result<(), ReclaimError> {
         self.pack().await?;
+        self.merge_files(false).await?;
         let turn = self.turns.take_if_free().ok_or(ReclaimError::Snapshot)?;
         self.renew(turn).await
+    }
+
+    /// Merges and deletes files of values, until none is worth it.
+    async fn merge_files(&self, was_compacted: bool) -> Result<(), ReclaimError> {
+        let stores = Arc::clone(&self.stores);
+        let has_files = move || stores.live().usage().file_bytes > 0;
+        // The store learns of the last dead blocks only from a checkpoint.
+        if was_compacted && self.readers.run(has_files).await == Some(true) {
+            self.checkpoints.of_now(&self.applier).await?;
+        }
+        loop {
+            while self.step(SplitStore::delete_some).await? {}
+            if !self.step(SplitStore::merge).await? {
+                return Ok(());
+            }
+            self.checkpoints.of_now(&self.applier).await?;
+        }
+    }
+
+    /// Runs a step on the live store, and pauses if it says that there was work.
+    async fn step(
+        &self,
+        step: fn(&SplitStore) -> Result<bool, StoreError>,
+    ) -> Result<bool, ReclaimError> {
+        let (began, stores) = (Instant::now(), Arc::clone(&self.stores));
+        let step = self.aside.run(move || {
+            let store = stores.live();
+            // The directory of a state that a snapshot has replaced may be gone.
+            step(&store).or_else(|error| {
+                if Arc::ptr_eq(&store, &stores.live()) { Err(error) } else { Ok(false) }
+            })
+        });
+        let has_worked = match step.await.ok_or(ReclaimError::Stopping)? {
+            Err(StoreError::NoSpace) => return Err(ReclaimError::NoSpace),
+            other => other.map_err(fatal)?,
+        };
+        if has_worked {
+            tokio::time::sleep(RECLAIM_PAUSE * began.elapsed()).await;
+        }
+        Ok(has_worked)
     }
 
     /// Repacks sparse blocks, from the oldest to the newest.
@@ -175,7 +227,7 @@ impl Reclaim {
     async fn renew(&self, turn: Turn) -> Result<(), ReclaimError> {
         let level_before = *self.space.borrow();
         let spare = if level_before == Level::Plenty { RECLAIM_SPARE_BYTES } else { 0 };
-        let alive = self.applier.published().view().stored_bytes();
+        let alive = self.size().await.alive;
         let stores = Arc::clone(&self.stores);
         let begun = self.aside.run(move || stores.renew(alive + alive / 2 + spare, turn)).await;
         let mut renewal = match begun.ok_or(ReclaimError::Stopping)? {
@@ -222,9 +274,15 @@ impl Reclaim {
 
     async fn size(&self) -> Size {
         let stores = Arc::clone(&self.stores);
-        let taken = self.readers.run(move || stores.live().size_bytes().ok()).await;
-        let taken = taken.flatten().unwrap_or(0);
-        Size { taken, alive: self.applier.published().view().stored_bytes() }
+        let measure = move || {
+            let store = stores.live();
+            (store.inner_bytes().unwrap_or(0), store.usage().live_bytes)
+        };
+        let (taken, in_files) = self.readers.run(measure).await.unwrap_or_default();
+        Size {
+            taken,
+            alive: self.applier.published().view().stored_bytes().saturating_sub(in_files),
+        }
     }
 }
 
@@ -253,5 +311,6 @@ mod tests {
         assert!(!size(500, 200).is_worth_it(last) && !size(1000, 400).is_worth_it(last));
         assert!(size(1100, 200).is_worth_it(last));
         assert!(size(1000, 200).is_worth_it(Some(size(1, 0))));
+        assert!(!size(100, 0).is_worth_it(Some(size(100, 0))), "the rows of leases stay");
     }
 }

@@ -1,12 +1,13 @@
 //! Reads all stored values slowly, so that damage is found before a client or a new member needs them, and compresses
 //! the large ones that are still plain.
 //!
-//! A pass begins soon after the start, when compression becomes possible, and once a day. Damage ends the process, as it
-//! does when a client reads it; the next start fetches the state from another member.
+//! A pass begins soon after the start, when compression becomes possible, and once a day. Damage restarts the process, as
+//! it does when a client reads it; the start then fetches the state from another member.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
 use kvd_core::codec::Format;
 use kvd_core::ids::ChangeId;
 use kvd_core::view::Converted;
@@ -57,6 +58,11 @@ impl Scrub {
         loop {
             tokio::time::sleep(self.poll).await;
             let generation = self.checkpoints.generation();
+            self.ensure_unsuspected()?;
+            // Only now, because values that will be compressed need not be moved first.
+            if converted == Some(generation) && self.may_convert() {
+                self.begin_moving().await?;
+            }
             if Instant::now() < due && (converted == Some(generation) || !self.may_convert()) {
                 continue;
             }
@@ -71,6 +77,27 @@ impl Scrub {
         }
     }
 
+    /// Not every reader stops the member: a snapshot for another member would only fail again and again.
+    fn ensure_unsuspected(&self) -> Result<(), ReclaimError> {
+        if self.stores.live().is_suspect() {
+            return Err(fatal(StoreError::Corrupt("a read has found a damaged value".to_owned())));
+        }
+        Ok(())
+    }
+
+    /// Lets the large values that do not compress move from sled into files, if there are any.
+    async fn begin_moving(&self) -> Result<(), ReclaimError> {
+        let stores = Arc::clone(&self.stores);
+        let begin = move || {
+            let store = stores.live();
+            match store.usage().unconverted {
+                0 => Ok(()),
+                _ => stores.require(Format::Fourth).map(|()| store.begin_conversion()),
+            }
+        };
+        self.aside.run(begin).await.unwrap_or(Ok(())).map_err(fatal)
+    }
+
     /// Until the old blocks are freed, the new ones take more space.
     fn may_convert(&self) -> bool {
         self.compression.is_allowed() && *self.space.borrow() == Level::Plenty
@@ -83,6 +110,7 @@ impl Scrub {
         let (mut may_convert, mut has_converted) = (true, false);
         while let Some(from) = next.filter(|next| next.main <= last) {
             let (step_began, view) = (Instant::now(), self.applier.published().view());
+            self.ensure_unsuspected()?;
             may_convert &= self.may_convert();
             let compressor = may_convert.then(|| Arc::clone(&self.compression.compressor));
             let step = self.aside.run(move || view.scrub(from, blocks, compressor.as_deref()));

@@ -16,7 +16,8 @@ pub(crate) const METADATA_BYTES_MAX: u32 = 128 << 10;
 /// cancels all its calls at once; etcd has no such limit.
 pub(crate) const STREAMS_RESET_MAX: usize = 65_536;
 
-/// File descriptors kept for files and peers. Client connections that would need them are refused.
+/// File descriptors kept for files and peers; an eighth of the limit if that is more, because a large store has many
+/// files. Client connections that would need them are refused.
 pub(crate) const DESCRIPTOR_RESERVE: u64 = 150;
 
 /// The most client connections if the process may have any number of descriptors.

@@ -413,7 +413,7 @@ pub fn raise_descriptors() {
 /// The limit of open files of the process, minus a reserve for files and peers.
 fn connections_max() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    let spare = limit.map(|limit| limit.saturating_sub(DESCRIPTOR_RESERVE).max(1));
+    let spare = limit.map(|limit| limit.saturating_sub(DESCRIPTOR_RESERVE.max(limit / 8)).max(1));
     let spare = spare.and_then(|spare| usize::try_from(spare).ok());
     spare.map_or(CONNECTIONS_MAX, |spare| spare.min(CONNECTIONS_MAX))
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use super::texts::parse_current;
 use super::{CURRENT, DataDir, DataDirError, MEMBER, number_of};
 use crate::sled_store;
+use crate::split_store::SUSPECT;
 
 impl DataDir {
     /// Moves the unusable live state out of the way. Returns its new path, unless the state was empty. Deletes the
@@ -65,16 +66,20 @@ impl DataDir {
 
 /// Records that a start was ended on purpose, so that it does not count as a failed attempt to open the live state.
 pub fn call_off_start(root: &Path) -> io::Result<()> {
+    live_state(root)?.map_or(Ok(()), |state| sled_store::forget_attempts(&state))
+}
+
+/// Whether a read has found damage in the live state, so that the next start will verify and repair it.
+pub fn has_suspect_state(root: &Path) -> bool {
+    live_state(root).ok().flatten().is_some_and(|state| state.join(SUSPECT).exists())
+}
+
+fn live_state(root: &Path) -> io::Result<Option<PathBuf>> {
     let current = match fs::read_to_string(root.join(CURRENT)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other?,
     };
-    match parse_current(&current) {
-        Some(number) => {
-            sled_store::forget_attempts(&root.join(MEMBER).join(format!("state-{number}")))
-        }
-        None => Ok(()),
-    }
+    Ok(parse_current(&current).map(|number| root.join(MEMBER).join(format!("state-{number}"))))
 }
 
 fn is_aside(name: &str) -> bool {

@@ -6,11 +6,14 @@
 
 use std::fs::{DirBuilder, File, OpenOptions, remove_dir_all, remove_file, rename};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{FlockOperation, IFlags, flock, ioctl_getflags, ioctl_setflags, statvfs};
+use rustix::fs::{
+    Advice, FlockOperation, IFlags, fadvise, flock, ioctl_getflags, ioctl_setflags, statvfs,
+};
 
 use super::direct::DirectFile;
 use super::{Disk, DiskFile, OpenMode};
@@ -127,6 +130,11 @@ impl DiskFile for RealFile {
             }
         }
         Ok(filled)
+    }
+
+    fn read_soon(&self, offset: u64, len: u64) {
+        // Without the hint, the read only takes longer.
+        let _told = fadvise(&self.file, offset, NonZeroU64::new(len), Advice::WillNeed);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

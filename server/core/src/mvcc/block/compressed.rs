@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use super::{Block, CRC_BYTES, verified, with_checksum};
+use super::{Block, CRC_BYTES, Outline, verified, with_checksum};
 use crate::codec::wire::{Writer, varint_len};
 use crate::codec::{COMPRESSED_BLOCK, DecodeError, read_compressed, write_compressed};
 use crate::command::Compressed;
@@ -53,8 +53,13 @@ impl CompressedBlock {
         self.value.dictionary
     }
 
-    pub(super) fn live_hash(&self) -> u64 {
-        self.live_hash
+    pub(super) fn into_outline(self) -> Outline {
+        Outline {
+            plain_bytes: self.plain_bytes(),
+            live_hash: self.live_hash,
+            compressed: Some((self.bytes.len(), self.dictionary())),
+            record: self.outline,
+        }
     }
 
     /// Bytes of the record with its plain value.

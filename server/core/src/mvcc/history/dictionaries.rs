@@ -12,6 +12,7 @@ use super::History;
 use crate::checkpoint::Table;
 use crate::compression::{Dictionaries, Dictionary};
 use crate::ids::Index;
+use crate::mutants::{Mutant, active};
 use crate::mvcc::block::{Block, Stored};
 use crate::outcome::Fatal;
 
@@ -22,7 +23,7 @@ pub(crate) struct Known(Arc<BTreeMap<Index, Arc<Dictionary>>>);
 
 impl Known {
     /// A block with its plain values.
-    pub(crate) fn open(&self, block: &Stored) -> Result<Arc<Block>, Fatal> {
+    pub(super) fn open(&self, block: &Stored) -> Result<Arc<Block>, Fatal> {
         match block {
             Stored::Plain(plain) => Ok(Arc::clone(plain)),
             Stored::Compressed(compressed) => {
@@ -73,7 +74,7 @@ impl Kept {
                 if self.retired.remove(id) {
                     rows.push((Table::Retired, dictionary.row_id(), None));
                 }
-            } else if self.retired.insert(*id) {
+            } else if !active(Mutant::RetiredDictionaryLost) && self.retired.insert(*id) {
                 rows.push((Table::Retired, dictionary.row_id(), Some(dictionary.row().clone())));
             }
         }

@@ -10,7 +10,7 @@ use crate::checkpoint::{BlockId, Table};
 use crate::codec::{encode_change_key, encode_marks};
 use crate::compression::Dictionaries;
 use crate::ids::ChangeId;
-use crate::mvcc::block::{Block, Stored};
+use crate::mvcc::block::{Block, Outline, Recovered};
 use crate::outcome::Fatal;
 
 /// The part of a checkpoint that contains history.
@@ -121,7 +121,7 @@ impl History {
     pub(crate) fn recover(
         &self,
         id: BlockId,
-        block: &Stored,
+        block: &Recovered,
         dead: u16,
         later: u64,
     ) -> Result<(), Fatal> {
@@ -131,15 +131,20 @@ impl History {
             return Err(Fatal::Store(format!("block {} is out of order", id.first)));
         }
         let mut slot = match block {
-            Stored::Plain(block) => {
+            Recovered::Plain(block) => {
                 self.cache().insert_before(id, block, later);
                 Slot::plain(id, block.records().len())
             }
-            Stored::Compressed(block) => {
-                if block.dictionary().is_some_and(|it| !parts.dictionaries.known.contains(it)) {
+            Recovered::Outline(Outline { compressed: None, .. }) => Slot::plain(id, 1),
+            Recovered::Outline(Outline {
+                plain_bytes,
+                compressed: Some((bytes, dictionary)),
+                ..
+            }) => {
+                if dictionary.is_some_and(|it| !parts.dictionaries.known.contains(it)) {
                     return Err(Fatal::Store(format!("block {} lacks its dictionary", id.first)));
                 }
-                Slot::compressed(id, block.plain_bytes(), block.bytes().len(), block.dictionary())
+                Slot::compressed(id, *plain_bytes, *bytes, *dictionary)
             }
         };
         let marked = 16 - dead.leading_zeros();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::dictionaries::Known;
 use super::{Access, History, Parts, Piece, ReadError};
-use crate::checkpoint::{BlockId, StoreError};
+use crate::checkpoint::BlockId;
 use crate::ids::ChangeId;
 use crate::mvcc::block::{Block, Stored};
 use crate::mvcc::record::Record;
@@ -56,7 +56,7 @@ impl History {
         let mut records = Vec::new();
         for (_, block) in &stored {
             records.extend(
-                known.open(block)?.records().iter().filter(|it| it.change >= from).cloned(),
+                self.open(&known, block)?.records().iter().filter(|it| it.change >= from).cloned(),
             );
         }
         Ok(Run { records, next, blocks })
@@ -77,8 +77,7 @@ impl History {
             };
             match self.stored(pieces, access)? {
                 Ok(stored) => {
-                    let summaries = stored.iter().flat_map(|(_, block)| block.summaries());
-                    let bytes: usize = summaries.map(|summary| summary.plain_bytes()).sum();
+                    let bytes: usize = stored.iter().map(|(_, block)| block.plain_bytes()).sum();
                     let fitting = blocks * RUN_BYTES / bytes.max(1);
                     let blocks = fitting.clamp(1, (2 * blocks).min(RUN_BLOCKS_MAX));
                     return Ok(StoredRun { stored, known, next, blocks });
@@ -104,7 +103,7 @@ impl History {
         if !ids.is_empty() && access == Access::Memory {
             return Err(ReadError::Miss);
         }
-        let mut read = self.store.some_blocks(&ids).map_err(StoreError::into_fatal)?.into_iter();
+        let mut read = self.read_stored(&ids)?.into_iter();
         let mut stored = Vec::with_capacity(pieces.len());
         for piece in pieces {
             stored.push(match piece {
@@ -115,7 +114,7 @@ impl History {
                 }
                 Piece::Sealed(block) => (None, Stored::Plain(block)),
                 Piece::Stored(id) => match read.next().flatten() {
-                    Some(bytes) => (Some(id), Stored::decode_as(id, bytes)?),
+                    Some(block) => (Some(id), block),
                     None => return Ok(Err(id)),
                 },
             });

@@ -55,7 +55,7 @@ impl History {
             self.stored_run(from, blocks, Access::Disk)?;
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for (id, block) in &stored {
-            let block = known.open(block)?;
+            let block = self.open(&known, block)?;
             bytes += block.content_bytes();
             // Several records would need more slots than their block has. Together they are small anyway.
             if let (Some(id), Some(compressor), [record]) = (id, compressor, block.records())
@@ -67,6 +67,16 @@ impl History {
         let converted =
             (!copies.is_empty()).then(|| Converted { copies, origin: Arc::clone(&self.origin) });
         Ok(Scrubbed { converted, bytes, next, blocks })
+    }
+
+    /// Verifies all values, without a pause.
+    pub(crate) fn verify(&self) -> Result<(), ReadError> {
+        let (mut next, mut blocks) = (Some(ChangeId::default()), 1);
+        while let Some(from) = next {
+            let run = self.run(from, blocks, Access::Disk)?;
+            (next, blocks) = (run.next, run.blocks);
+        }
+        Ok(())
     }
 
     /// Replaces plain blocks by their compressed copies, unless they have died or were replaced since they were read.

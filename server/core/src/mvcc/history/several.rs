@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Access, History, Parts, ReadError, RecordLocation};
-use crate::checkpoint::{BlockId, StoreError};
+use crate::checkpoint::BlockId;
 use crate::ids::ChangeId;
-use crate::mvcc::block::{Block, Stored};
+use crate::mvcc::block::Block;
 use crate::mvcc::record::Record;
 
 /// Blocks by their ids, in order; `None` for a block that was freed.
@@ -67,11 +67,10 @@ impl History {
             return Err(ReadError::Miss);
         }
         let known = self.known();
-        let mut read =
-            self.store.some_blocks(&missing).map_err(StoreError::into_fatal)?.into_iter();
+        let mut read = self.read_stored(&missing)?.into_iter();
         for (id, block) in blocks.iter_mut().filter(|(_, block)| block.is_none()) {
-            let Some(bytes) = read.next().flatten() else { continue };
-            let decoded = known.open(&Stored::decode_as(*id, bytes)?)?;
+            let Some(stored) = read.next().flatten() else { continue };
+            let decoded = self.open(&known, &stored)?;
             self.cache().insert_missed(*id, Arc::clone(&decoded));
             *block = Some(decoded);
         }

@@ -5,6 +5,7 @@ use kvd_core::codec::Format;
 use kvd_core::command::{Entry, Membership};
 use kvd_core::ids::{Index, MemberId, Term};
 use kvd_storage::log::{LogEntry, Step};
+use kvd_storage::split_store::SplitStore;
 use tokio::sync::mpsc;
 
 use super::*;
@@ -53,7 +54,7 @@ impl Stores for Busy {
         self.stores.create()
     }
 
-    fn live(&self) -> Arc<dyn CheckpointStore> {
+    fn live(&self) -> Arc<SplitStore> {
         self.stores.live()
     }
 

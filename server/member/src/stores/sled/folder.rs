@@ -2,14 +2,16 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
+use kvd_storage::fs::{Disk as _, RealDisk};
 use kvd_storage::sled_store::SledStore;
+use kvd_storage::split_store::FOLDER;
 
 use crate::threads::{Threads, drop_aside};
 
@@ -39,6 +41,26 @@ impl Folder {
         Arc::clone(&self.store)
     }
 
+    /// Gives these files of values a second name in another state's folder, durably.
+    pub(super) fn link(&self, files: &[PathBuf], to: &Path) -> Result<(), StoreError> {
+        if files.is_empty() {
+            return Ok(());
+        }
+        let disk = RealDisk::new(to);
+        let link = |file| std::fs::hard_link(self.store.dir().join(file), to.join(file));
+        let linked =
+            disk.create_dir_all(FOLDER.as_ref()).and_then(|()| files.iter().try_for_each(link));
+        if let Err(error) = linked {
+            // The live store is unharmed, as after a copy that did not fit.
+            tracing::warn!(%error, "cannot create hard links to the files of values");
+            return Err(StoreError::NoSpace);
+        }
+        [FOLDER, ""]
+            .iter()
+            .try_for_each(|folder| disk.sync_dir(folder.as_ref()))
+            .map_err(super::failed)
+    }
+
     /// Notes that another store is live, so this folder is to be deleted.
     pub(super) fn leave(&self) {
         self.is_left.store(true, Ordering::Relaxed);
@@ -66,6 +88,7 @@ pub(super) fn remove(folder: &Path) {
 fn shorten_files(folder: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
+        // Files of values stay whole, because the live state may have links to them.
         if !path.is_file() {
             continue;
         }

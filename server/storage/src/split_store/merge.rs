@@ -1,0 +1,169 @@
+//! Upkeep of the files: merges them, moves large blocks out of the inner store, and deletes files without a row.
+//!
+//! A file is copied for its garbage only if a quarter of it is dead, so freeing a byte costs at most three, whatever
+//! the size of the store. Small files are merged with their like, so that neighbouring keys come to lie together.
+//! One thread at a time may call these functions.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use kvd_core::checkpoint::{BlockId, CheckpointStore as _, StoreError};
+
+use super::catalog::Named;
+use super::{FILE_BYTES, SplitStore, failed, file};
+use crate::fs::OpenMode;
+
+/// Files with fewer live bytes are small. A full checkpoint of values that do not compress has more, and is never copied
+/// for its size.
+const SMALL_BYTES: u64 = FILE_BYTES / 8;
+
+/// Number of small files of about the same size that are merged. A value is copied once for each such factor by which
+/// its file grows.
+const FAN_IN: u64 = 8;
+
+/// Free bytes that a merge leaves for the log, and for the checkpoint without which it frees nothing.
+const SPARE_BYTES: u64 = 64 << 20;
+
+/// Bytes of a file that are freed at once, because the log's next sync may have to wait for that.
+const DELETE_BYTES: u64 = 2 << 20;
+
+impl SplitStore {
+    /// Writes one merged file, if that is worth it. Returns whether one waits for the next commit.
+    pub fn merge(&self) -> Result<bool, StoreError> {
+        if self.catalog().staged.is_some() {
+            return Ok(true);
+        }
+        let merged = self.blocks_to_merge().and_then(|blocks| self.write(blocks));
+        if matches!(merged, Err(StoreError::Corrupt(_))) {
+            self.set_suspect(true)?;
+        }
+        let Some(merged) = merged? else { return Ok(false) };
+        let _writer = self.writer();
+        self.catalog_mut().staged = Some(merged);
+        Ok(true)
+    }
+
+    /// Deletes a part of a file that is no longer needed. Returns whether there was one.
+    pub fn delete_some(&self) -> Result<bool, StoreError> {
+        let unused = self
+            .catalog()
+            .unnamed
+            .iter()
+            .find(|(_, file)| file.strong_count() == 0)
+            .map(|(number, _)| *number);
+        let Some(number) = unused else { return Ok(false) };
+        let (disk, path) = (self.disk(), file::path(number));
+        let shorten = || {
+            let file = disk.open(&path, OpenMode::Write)?;
+            match file.len()?.saturating_sub(DELETE_BYTES) {
+                0 => disk.remove_file(&path).map(|()| 0),
+                left => file.set_len(left).and_then(|()| file.sync_data()).map(|()| left),
+            }
+        };
+        match shorten() {
+            Ok(1..) => {}
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+            _ => drop(self.catalog_mut().unnamed.remove(&number)),
+        }
+        Ok(true)
+    }
+
+    fn blocks_to_merge(&self) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
+        // Outlines can take nearly as much space as blocks that compress well.
+        let room = self.disk().free_bytes().map_err(failed)?.saturating_sub(SPARE_BYTES) / 2;
+        let catalog = self.catalog();
+        let sizes = catalog.files.iter().map(|(number, named)| Size {
+            number: *number,
+            bytes: named.file.block_bytes(),
+            live: named.live_bytes,
+        });
+        let chosen = choose(sizes.collect(), room);
+        let files: Vec<Named> = chosen.iter().map(|number| catalog.files[number].clone()).collect();
+        let converts = files.is_empty() && self.converts.load(Ordering::Relaxed);
+        let inside = catalog.inside.iter().map(|(id, bytes)| (*id, *bytes));
+        let inside = fitting(inside, if converts { room } else { 0 });
+        drop(catalog);
+
+        let read = inside.iter().zip(self.inner.some_blocks(&inside)?);
+        let mut blocks: Vec<_> = read.filter_map(|(id, block)| Some((*id, block?))).collect();
+        for Named { file, dead, .. } in files {
+            let live =
+                file.entries()?.into_iter().enumerate().filter(|(at, _)| !dead.contains(*at));
+            let wanted = live.map(|(_, entry)| (Arc::clone(&file), entry.span, entry.id));
+            file::read_all(wanted.collect(), |id, block| blocks.push((id, block)))?;
+        }
+        Ok(blocks)
+    }
+}
+
+/// The bytes of all blocks of a file, and of those that are alive.
+#[derive(Clone, Copy)]
+struct Size {
+    number: u64,
+    bytes: u64,
+    live: u64,
+}
+
+/// The files to merge next, with at most `room` live bytes.
+fn choose(mut files: Vec<Size>, room: u64) -> Vec<u64> {
+    // If space is short, the cheapest copies make room for the others.
+    files.sort_by_key(|file| file.live);
+    let sparse = files.iter().filter(|file| 4 * file.live <= 3 * file.bytes);
+    let sparse = fitting(sparse.map(|file| (file.number, file.live)), room);
+    if !sparse.is_empty() {
+        return sparse;
+    }
+    let mut classes: BTreeMap<u32, Vec<(u64, u64)>> = BTreeMap::new();
+    for file in files.iter().filter(|file| file.live < SMALL_BYTES) {
+        let class = (SMALL_BYTES / file.live.max(1)).ilog(FAN_IN);
+        classes.entry(class).or_default().push((file.number, file.live));
+    }
+    let mut merges = classes.into_values().rev().map(|class| fitting(class, room));
+    merges.find(|merge| merge.len() as u64 >= FAN_IN).unwrap_or_default()
+}
+
+/// The first of these items, each with its bytes, that fit into one file and into the free space.
+fn fitting<T>(items: impl IntoIterator<Item = (T, u64)>, room: u64) -> Vec<T> {
+    let mut sum = 0;
+    let fits = |(_, bytes): &(T, u64)| {
+        sum += bytes;
+        sum <= room && (sum <= FILE_BYTES || sum == *bytes)
+    };
+    items.into_iter().take_while(fits).map(|(item, _)| item).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Chooses among files with these KiB, in all and alive.
+    fn chosen(files: &[(u64, u64)], room_kib: u64) -> Vec<u64> {
+        let size = |(number, (bytes, live)): (u64, &(u64, u64))| Size {
+            number,
+            bytes: bytes << 10,
+            live: live << 10,
+        };
+        choose((0..).zip(files).map(size).collect(), room_kib << 10)
+    }
+
+    #[test]
+    fn only_files_with_much_garbage_are_copied() {
+        let files = [(8000, 8000), (8000, 6000), (8000, 6001), (8000, 10)];
+        assert_eq!(chosen(&files, 1 << 30), [3, 1]);
+        assert_eq!(chosen(&files, 100), [3], "the emptiest goes first if space is short");
+        assert_eq!(chosen(&[(90_000, 40_000); 2], 1 << 30), [0], "a large one goes alone");
+    }
+
+    #[test]
+    fn small_files_are_merged_with_their_like() {
+        let mut files = vec![(200, 200); 7];
+        files.extend([(3000, 3000); 7].iter().chain(&[(8000, 8000); 100]));
+        assert!(chosen(&files, 1 << 30).is_empty());
+        files.push((300, 300));
+        assert_eq!(chosen(&files, 1 << 30), [0, 1, 2, 3, 4, 5, 6, 114]);
+        assert!(chosen(&files, 250).is_empty(), "copying one file would gain nothing");
+    }
+}

@@ -1,0 +1,333 @@
+//! A state on files of values equals one in memory, whatever the order of writes, compactions, checkpoints, merges and
+//! conversions, and whatever the disk does meanwhile.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvd_core::checkpoint::mem::{Fault, MemStore};
+use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
+use kvd_core::codec::encode_proposal;
+use kvd_core::command::{
+    Command, Compact, DeleteRange, DictionaryChange, Entry, Proposal, Put, RangeQuery,
+};
+use kvd_core::compression::Compressor;
+use kvd_core::ids::{ChangeId, LeaseId, LogId};
+use kvd_core::outcome::Fatal;
+use kvd_core::range::KeyRange;
+use kvd_core::state::{CompactProgress, Options, State};
+use kvd_core::view::{Access, ReadError};
+use kvd_kit::settings;
+use kvd_storage::fs::{Disk as _, Operation, SimDisk};
+use kvd_storage::split_store::{FOLDER, SplitStore};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+const VALUE_BYTES: usize = 4000;
+
+/// A member without a cache, so that each read goes to its store.
+struct Member {
+    disk: SimDisk,
+    inner: Arc<MemStore>,
+    store: Arc<SplitStore>,
+    state: State,
+    log: Vec<Entry>,
+}
+
+impl Member {
+    fn new() -> Self {
+        crate::put_in_mutant();
+        Self::open(SimDisk::new(), MemStore::new(), Vec::new()).expect("an empty store opens")
+    }
+
+    fn open(disk: SimDisk, inner: MemStore, log: Vec<Entry>) -> Result<Self, Fatal> {
+        let inner = Arc::new(inner);
+        let store = SplitStore::open(Arc::clone(&inner) as _, Arc::new(disk.clone()));
+        let store = Arc::new(store.map_err(StoreError::into_fatal)?);
+        let mut state = State::open(Arc::clone(&store) as _, Options { cache_bytes: 0 })?;
+        let applied = state.applied().index;
+        for entry in log.iter().filter(|entry| entry.log_id.index > applied) {
+            state.apply(entry, false)?;
+        }
+        state.publish();
+        Ok(Self { disk, inner, store, state, log })
+    }
+
+    fn after_power_cut(&self, seed: u64) -> Result<Self, Fatal> {
+        Self::open(self.disk.crash(seed), self.inner.crash(), self.log.clone())
+    }
+
+    fn apply(&mut self, command: Command) {
+        let log_id = LogId { index: self.state.applied().index.next(), ..self.state.applied() };
+        let proposal = Some(encode_proposal(&Proposal::internal(command)));
+        let entry = Entry { log_id, proposal, membership: None };
+        self.state.apply(&entry, false).expect("the entry is applied");
+        self.state.publish();
+        self.log.push(entry);
+    }
+
+    fn compact(&mut self) {
+        self.apply(Command::Compact(Compact { revision: self.state.view().revision().0 }));
+        while self.state.compact_step(64).expect("it compacts") == CompactProgress::More {}
+        self.state.publish();
+    }
+
+    /// Tries again after a full disk, as the checkpointer does.
+    fn checkpoint(&mut self) -> Result<(), StoreError> {
+        let checkpoint = self.state.checkpoint();
+        loop {
+            match self.store.commit(&checkpoint) {
+                Err(StoreError::NoSpace) => {}
+                committed => return committed.map(|()| self.state.checkpointed(&checkpoint.meta)),
+            }
+        }
+    }
+
+    fn settle(&mut self) -> Result<(), StoreError> {
+        self.checkpoint()?;
+        while self.store.merge()? {
+            self.checkpoint()?;
+        }
+        while self.store.delete_some()? {}
+        Ok(())
+    }
+
+    /// All keys, and a hash of their history.
+    fn content(&self) -> Result<impl PartialEq + use<>, ReadError> {
+        let (view, all) = (self.state.view(), RangeQuery::latest(KeyRange::all()));
+        Ok((view.range(&all, Access::Disk)?, view.hash_kv(0, Access::Disk)?))
+    }
+
+    /// Compares it with a member that has applied the same log in memory.
+    fn assert_whole(&self) {
+        let replayed =
+            Self::open(SimDisk::new(), MemStore::new(), self.log.clone()).expect("it replays");
+        assert!(self.content().expect("it reads") == replayed.content().expect("it reads"));
+        self.state.check().expect("the state is consistent");
+    }
+
+    fn bytes_on_disk(&self) -> u64 {
+        let names = self.disk.list(FOLDER.as_ref()).unwrap_or_default();
+        names.iter().flat_map(|name| self.disk.file_len(&Path::new(FOLDER).join(name))).sum()
+    }
+
+    /// Has this many files of 16 plain values each.
+    fn with_files(files: u64) -> Self {
+        let mut member = Self::new();
+        member.store.begin_conversion();
+        for file in 0..files {
+            (16 * file..16 * (file + 1)).for_each(|key| member.apply(put(key, noise(key))));
+            member.checkpoint().expect("the disk works");
+        }
+        member
+    }
+}
+
+fn noise(seed: u64) -> Vec<u8> {
+    let mut value = vec![0; VALUE_BYTES];
+    StdRng::seed_from_u64(seed).fill(&mut value[..]);
+    value
+}
+
+fn key(number: u64) -> Bytes {
+    format!("k{number:03}").into()
+}
+
+fn put(number: u64, value: Vec<u8>) -> Command {
+    let (key, value, lease) = (key(number), value.into(), LeaseId(0));
+    Command::Put(Put {
+        key,
+        value,
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+        compressed: None,
+    })
+}
+
+fn delete(number: u64) -> Command {
+    Command::DeleteRange(DeleteRange { range: KeyRange::Key(key(number)), prev_kv: false })
+}
+
+/// One random step. Without a compressor, the member stores values as earlier releases did.
+fn step(
+    member: &mut Member,
+    rng: &mut StdRng,
+    compressor: Option<&Compressor>,
+) -> Result<(), StoreError> {
+    let dictionaries = Arc::clone(member.state.view().dictionaries());
+    match rng.random_range(0..40) {
+        0..18 => {
+            let value = match rng.random_range(0..5) {
+                0 => b"small".to_vec(),
+                1 => noise(rng.random()),
+                workload => [&noise(workload)[..], &noise(rng.random())[..20]].concat(),
+            };
+            let mut command = put(rng.random_range(0..24), value);
+            let wishes = compressor.map(|compressor| {
+                compressor.compress_puts(&mut command, &dictionaries);
+                compressor.take_wishes(&dictionaries)
+            });
+            member.apply(command);
+            for wish in wishes.into_iter().flatten() {
+                member.apply(Command::Dictionary(DictionaryChange::Add(wish.value)));
+            }
+        }
+        18..21 => member.apply(delete(rng.random_range(0..24))),
+        21..24 => member.compact(),
+        24..29 => member.checkpoint()?,
+        29..33 => drop(member.store.merge()?),
+        33 => drop(member.store.delete_some()?),
+        34 if compressor.is_some() => member.store.begin_conversion(),
+        35 => {
+            let scrubbed = member.state.view().scrub(ChangeId::default(), 8, compressor);
+            scrubbed
+                .expect("it reads")
+                .converted
+                .into_iter()
+                .for_each(|it| member.state.convert(it));
+        }
+        36 => {
+            let oldest = dictionaries.iter().take(1).map(|it| it.id()).collect();
+            member.apply(Command::Dictionary(DictionaryChange::Remove(oldest)));
+        }
+        37 => member.inner.fail_next(if rng.random() { Fault::BeforeMeta } else { Fault::NoSpace }),
+        38 => {
+            let operation =
+                [Operation::Write, Operation::Sync, Operation::SyncDir][rng.random_range(0..3)];
+            member.disk.fail(&[operation], "", 1, ErrorKind::StorageFull);
+        }
+        _ => return Err(StoreError::Failed("the power is off".to_owned())),
+    }
+    Ok(())
+}
+
+#[test]
+fn power_cuts_and_full_disks_lose_no_value() {
+    for seed in settings::seeds(40) {
+        println!("KVD_SEED={seed}");
+        let (mut member, mut rng) = (Member::new(), StdRng::seed_from_u64(seed));
+        let compressor = Compressor::default();
+        for number in 0..400 {
+            let is_upgraded = number >= 100;
+            match step(&mut member, &mut rng, is_upgraded.then_some(&compressor)) {
+                Ok(()) | Err(StoreError::NoSpace) => {}
+                Err(StoreError::Failed(_)) => {
+                    member = member.after_power_cut(rng.random()).unwrap();
+                    member.assert_whole();
+                }
+                Err(corrupt) => panic!("{corrupt}"),
+            }
+            assert!(
+                is_upgraded || member.bytes_on_disk() == 0,
+                "an earlier release could not return"
+            );
+        }
+        member.disk.heal();
+        member.inner.heal();
+        member.store.begin_conversion();
+        member.settle().unwrap();
+        member.assert_whole();
+        let usage = member.store.usage();
+        assert_eq!((usage.unconverted, usage.file_bytes), (0, member.bytes_on_disk()));
+        assert_eq!(member.after_power_cut(seed).unwrap().store.usage(), usage);
+    }
+}
+
+#[test]
+fn a_flipped_bit_is_never_served_and_the_next_start_refuses_it() {
+    let whole = Member::with_files(1);
+    let path = Path::new(FOLDER).join("1");
+    let (bytes, values) = (whole.bytes_on_disk(), whole.store.usage().live_bytes);
+    for byte in (0..values).step_by(499).chain((values..bytes).step_by(7)) {
+        let disk = whole.disk.crash(0);
+        disk.flip_bit(&path, 8 * byte + byte % 8).unwrap();
+        let mut opened = Member::open(disk, whole.inner.crash(), Vec::new());
+        if byte < values {
+            let member = opened.expect("a start reads no values");
+            assert!(member.content().is_err(), "byte {byte}");
+            opened = member.after_power_cut(byte);
+        }
+        assert!(matches!(opened, Err(Fatal::Store(_))), "byte {byte}");
+    }
+}
+
+#[test]
+fn a_state_is_kept_if_its_damage_has_passed() {
+    let (member, path) = (Member::with_files(1), Path::new(FOLDER).join("1"));
+    member.disk.flip_bit(&path, 999).unwrap();
+    assert!(member.content().is_err() && member.store.is_suspect());
+    member.disk.flip_bit(&path, 999).unwrap();
+    let member = member.after_power_cut(0).unwrap();
+    assert!(!member.store.is_suspect());
+    member.assert_whole();
+}
+
+#[test]
+fn a_lost_cut_or_exchanged_file_is_refused_at_the_start() {
+    type Harm = fn(&SimDisk) -> std::io::Result<()>;
+    let whole = Member::with_files(2);
+    let harms: [(Harm, &str); 4] = [
+        (|disk| disk.remove_file("values/1".as_ref()), "values/1 is missing"),
+        (|disk| disk.remove_dir_all("values".as_ref()), "values/1 is missing"),
+        (|disk| disk.truncate("values/2".as_ref(), 5000), "values/2 is cut off"),
+        (|disk| disk.rename("values/2".as_ref(), "values/1".as_ref()), "values/1 has damaged keys"),
+    ];
+    for (harm, cause) in harms {
+        let disk = whole.disk.crash(0);
+        harm(&disk).unwrap();
+        let error = Member::open(disk, whole.inner.crash(), Vec::new()).err();
+        assert!(matches!(&error, Some(Fatal::Store(text)) if text.contains(cause)), "{error:?}");
+    }
+}
+
+#[test]
+fn freeing_space_copies_only_the_file_with_garbage() {
+    let mut member = Member::with_files(7);
+    let (file_bytes, written) = (member.bytes_on_disk() / 7, member.disk.bytes_written());
+    // All of one file, and half of the next.
+    (0..24).for_each(|key| member.apply(delete(key)));
+    member.compact();
+    member.settle().unwrap();
+    assert_eq!(member.disk.bytes_written() - written, file_bytes / 2);
+    assert_eq!(member.bytes_on_disk(), 5 * file_bytes + file_bytes / 2);
+    member.assert_whole();
+}
+
+#[test]
+fn merged_values_lie_in_key_order() {
+    let mut member = Member::with_files(0);
+    for key in [5, 2, 7, 0, 3, 6, 1, 4] {
+        member.apply(put(key, noise(key)));
+        member.checkpoint().unwrap();
+    }
+    member.settle().unwrap();
+    assert_eq!(member.disk.list(FOLDER.as_ref()).unwrap(), ["9"]);
+    let mut bytes = vec![0; 9 * VALUE_BYTES];
+    let file = member.disk.open("values/9".as_ref(), kvd_storage::fs::OpenMode::Read).unwrap();
+    file.read_at(&mut bytes, 0).unwrap();
+    let position = |value: Vec<u8>| bytes.windows(VALUE_BYTES).position(|it| it == value).unwrap();
+    assert!((0..8).map(noise).map(position).is_sorted());
+}
+
+#[test]
+fn the_format_is_a_promise() {
+    let mut member = Member::with_files(0);
+    member.apply(put(1, vec![7; VALUE_BYTES]));
+    member.checkpoint().unwrap();
+    let file = member.disk.open("values/1".as_ref(), kvd_storage::fs::OpenMode::Read).unwrap();
+    let mut bytes = vec![0; 100];
+    let read = file.read_at(&mut bytes, member.store.usage().live_bytes).unwrap();
+    let rows = kvd_core::checkpoint::conformance::content(&*member.inner).unwrap().rows;
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let (outline_and_index, row) = (hex(&bytes[..read]), hex(&rows[0].2));
+    assert_eq!(
+        [outline_and_index, row],
+        [
+            "03d0c7242b0a5c952baf1f000c0a046b3030311002180220010000000000000000020000000000000000000000010000000000000fba0000001a",
+            "0100000fba0000001a2f8ebe6a00000fd40000002034b4470100"
+        ]
+    );
+}
