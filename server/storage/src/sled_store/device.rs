@@ -163,6 +163,11 @@ mod tests {
 
     #[test]
     fn what_was_appended_leaves_the_cache_once() {
+        // The system may ignore the advice for a busy page, and the probe itself starts a read that may end in time.
+        kvd_kit::wait::until("only appended data leaves the cache", || Ok(leaves_once())).unwrap();
+    }
+
+    fn leaves_once() -> bool {
         // Not the default folder for temporary files: it may be in memory, where everything counts as cached.
         let folder = tempfile::tempdir_in("/var/tmp").unwrap();
         let path = folder.path().join("db");
@@ -175,17 +180,17 @@ mod tests {
         let device = Device::new(folder.path()).unwrap();
         if is_cached(&device.data, 0) == Err(Errno::OPNOTSUPP) {
             eprintln!("skipped: the file system under /var/tmp cannot tell what is cached");
-            return;
+            return true;
         }
         let is_cached = |offset| is_cached(&device.data, offset).unwrap();
-        assert!(is_cached(0));
+        let was_cached = is_cached(0);
         device.uncache().unwrap();
-        assert!(!is_cached(0));
+        let has_left = was_cached && !is_cached(0);
 
         // Reading caches the data again, and it stays cached.
         assert_eq!(fs::read(&path).unwrap().len(), 1 << 20);
         append(1 << 20);
         device.uncache().unwrap();
-        assert!(is_cached(0) && !is_cached(3 << 19));
+        has_left && is_cached(0) && !is_cached(3 << 19)
     }
 }
