@@ -207,7 +207,7 @@ fn step(
 #[test]
 fn power_cuts_and_full_disks_lose_no_value() {
     for seed in settings::seeds(40) {
-        println!("KVD_SEED={seed}");
+        eprintln!("repeat with KVD_SEED={seed}");
         let (mut member, mut rng) = (Member::new(), StdRng::seed_from_u64(seed));
         let compressor = Compressor::default();
         for number in 0..400 {
