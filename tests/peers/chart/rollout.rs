@@ -44,7 +44,7 @@ fn rollouts(kubernetes: &Kubernetes) -> Result<()> {
     // Replacing a lost volume needs this setting, which restarts no member.
     kubernetes.upgrade("--set config.initialClusterState=existing")?;
     kubernetes.set_ready(0, true)?;
-    kubernetes.starts(1, "2")?;
+    kubernetes.resumes(1, "2")?;
     kubernetes.starts(0, "2")?;
 
     // The last pod does not start, neither after an attempt to mend it. Revision 3 has the tag 2.
@@ -70,7 +70,7 @@ fn rollouts(kubernetes: &Kubernetes) -> Result<()> {
     kubernetes.upgrade("--set-string image.tag=4 --set deployment.upgradeWhileDown=true")?;
     kubernetes.run("kubectl", "delete pod kvd-0 --wait=false")?;
     for pod in [0, 2, 1] {
-        kubernetes.starts(pod, "4")?;
+        kubernetes.resumes(pod, "4")?;
     }
 
     kubernetes.run("kubectl", "scale statefulset kvd --replicas=0")?;
@@ -204,6 +204,18 @@ impl Kubernetes {
     /// The same, and makes the pod ready.
     fn starts(&self, pod: usize, tag: &str) -> Result<()> {
         self.has(pod, tag)?;
+        self.set_ready(pod, true)
+    }
+
+    /// The same after a refusal. The controller does not watch the budget, and doubles its pause with each refusal, so
+    /// this wakes it as the chart's manual says.
+    fn resumes(&self, pod: usize, tag: &str) -> Result<()> {
+        let mut attempt = 0;
+        wait::ok(&format!("the rollout gives kvd-{pod} the tag {tag}"), || {
+            attempt += 1;
+            self.run("kubectl", &format!("annotate --overwrite statefulset kvd retry={attempt}"))?;
+            self.ensure_tag(pod, tag)
+        })?;
         self.set_ready(pod, true)
     }
 
