@@ -10,7 +10,7 @@ use super::txn::{read_delete, read_put, read_txn, write_delete, write_put, write
 use super::wire::{Reader, Writer};
 use crate::command::{
     Actor, AlarmChange, AlarmKind, ClusterVersion, Command, Compact, LeaseExpire, LeaseGrant,
-    LeaseRemaining, LeaseRenew, LeaseRevoke, Proposal, Publish, Remaining, Trace,
+    LeaseRemaining, LeaseRenew, LeaseRevoke, Proposal, Publish, Put, Remaining, Trace,
 };
 use crate::ids::{Incarnation, Index, LeaseId, MemberId, RequestId};
 
@@ -39,7 +39,8 @@ struct Head {
 
 /// Encodes a proposal for the log.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    const USUAL_BYTES: usize = 1 << 10;
+    /// Enough for everything but the values of most proposals.
+    const FIELDS_BYTES: usize = 512;
     let version = match (proposal.password_at, proposal.work_max, proposal.trace) {
         _ if proposal.command.compressed_bytes() > 0 => COMPRESSED,
         (Some(_), _, _) => LOGGED_IN,
@@ -47,7 +48,10 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
         (None, None, Some(_)) => TRACED,
         (None, None, None) => VERSION,
     };
-    let mut out = Writer::with_room(version, USUAL_BYTES);
+    // A buffer that grows would copy a large value twice.
+    let value_bytes = |put: &Put| put.compressed.as_ref().map_or(&put.value, |it| &it.frame).len();
+    let room = FIELDS_BYTES + proposal.command.sum_over_puts(value_bytes);
+    let mut out = Writer::with_room(version, room);
     if version >= COMPRESSED {
         out.flag(proposal.password_at.is_some());
     }

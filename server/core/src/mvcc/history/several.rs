@@ -1,5 +1,8 @@
 //! Reads many records at once: the directory and the cache are locked once for all of them, and blocks that are not in
 //! memory are read in the order in which the store has them.
+//!
+//! A compressed value is decompressed when its turn comes, and is not cached. So a list reuses one buffer, which stays in
+//! the processor's cache, and does not push out the blocks that other reads need.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,11 +10,11 @@ use std::sync::Arc;
 use super::{Access, History, Parts, ReadError, RecordLocation};
 use crate::checkpoint::BlockId;
 use crate::ids::ChangeId;
-use crate::mvcc::block::Block;
+use crate::mvcc::block::Stored;
 use crate::mvcc::record::Record;
 
 /// Blocks by their ids, in order; `None` for a block that was freed.
-type Blocks = Vec<(BlockId, Option<Arc<Block>>)>;
+type Blocks = Vec<(BlockId, Option<Stored>)>;
 
 impl History {
     /// Visits the records of these changes, in the given order, like [`History::get`] for each.
@@ -22,12 +25,14 @@ impl History {
         visit: &mut dyn FnMut(&Record) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
         let places = self.parts().places(changes);
+        let known = self.known();
         let stored = places.iter().filter_map(|(place, _)| match place {
             RecordLocation::Stored(id) => Some(*id),
             _ => None,
         });
         let stored = self.load_all(stored.collect(), access)?;
         for (place, changes) in &places {
+            let decompressed;
             let block = match place {
                 RecordLocation::Open(record) => {
                     visit(record)?;
@@ -36,7 +41,14 @@ impl History {
                 RecordLocation::Sealed(block) => Some(block),
                 RecordLocation::Stored(id) => {
                     let at = stored.binary_search_by_key(id, |(id, _)| *id).ok();
-                    at.and_then(|at| stored[at].1.as_ref())
+                    match at.and_then(|at| stored[at].1.as_ref()) {
+                        Some(Stored::Plain(block)) => Some(block),
+                        Some(compressed) => {
+                            decompressed = self.open(&known, compressed)?;
+                            Some(&decompressed)
+                        }
+                        None => None,
+                    }
                 }
                 RecordLocation::Nowhere => None,
             };
@@ -56,7 +68,7 @@ impl History {
         ids.dedup();
         let mut blocks: Blocks = {
             let mut cache = self.cache();
-            ids.into_iter().map(|id| (id, cache.get(id))).collect()
+            ids.into_iter().map(|id| (id, cache.get(id).map(Stored::Plain))).collect()
         };
         let missing = blocks.iter().filter(|(_, block)| block.is_none()).map(|(id, _)| *id);
         let missing: Vec<BlockId> = missing.collect();
@@ -66,13 +78,12 @@ impl History {
         if access == Access::Memory {
             return Err(ReadError::Miss);
         }
-        let known = self.known();
         let mut read = self.read_stored(&missing)?.into_iter();
         for (id, block) in blocks.iter_mut().filter(|(_, block)| block.is_none()) {
-            let Some(stored) = read.next().flatten() else { continue };
-            let decoded = self.open(&known, &stored)?;
-            self.cache().insert_missed(*id, Arc::clone(&decoded));
-            *block = Some(decoded);
+            *block = read.next().flatten();
+            if let Some(Stored::Plain(plain)) = block {
+                self.cache().insert_missed(*id, Arc::clone(plain));
+            }
         }
         Ok(blocks)
     }
