@@ -102,6 +102,20 @@ pub(crate) fn disk_bytes(folder: &Path) -> Result<u64> {
     Ok(sum)
 }
 
+/// Drops the files in a directory from the page cache, except for pages that a process has mapped.
+pub(crate) fn uncache(folder: &Path) -> Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        // A running server may remove files meanwhile.
+        if path.is_dir() {
+            uncache(&path).or_else(|error| if path.exists() { Err(error) } else { Ok(()) })?;
+        } else if let Ok(file) = fs::File::open(path) {
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+        }
+    }
+    Ok(())
+}
+
 /// Field 10 of the device's line.
 fn sectors_written(table: &str, major: u32, minor: u32) -> Option<u64> {
     table.lines().find_map(|line| {

@@ -5,6 +5,7 @@
 //
 //	create         creates all objects
 //	update N       updates N objects under a watch
+//	write N        updates N objects without a watch
 //	list           lists all objects in pages
 //	pace RATE      updates objects in an open loop until the next line arrives
 //	zstd           compresses a sample of the values, each alone
@@ -83,6 +84,8 @@ func execute(s *store, lines *bufio.Scanner) (outcome, error) {
 		return s.write(*count)
 	case command == "update" && number > 0:
 		return s.updateWatched(number)
+	case command == "write" && number > 0:
+		return s.write(number)
 	case command == "list":
 		return s.list()
 	case command == "pace" && number > 0:

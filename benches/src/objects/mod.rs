@@ -1,7 +1,7 @@
 //! `kvbench objects`: the life of a large store with real objects, in one cluster for each round.
 //!
 //! ```text
-//!   create, update under a watch, list twice, add a member, kill -9 and start a follower, compact
+//!   create, update under a watch, list twice, add a member, kill -9 and start a follower, compact, list from the disk
 //! ```
 
 mod client;
@@ -22,7 +22,7 @@ use crate::Common;
 use crate::connection::Connection;
 use crate::go::GoProgram;
 use crate::join::join;
-use crate::machine::disk_bytes;
+use crate::machine::{disk_bytes, uncache};
 use crate::pace::{Pace, disturb};
 use crate::process::Usage;
 use crate::quantiles::Quantiles;
@@ -64,6 +64,9 @@ pub(crate) struct ObjectsArguments {
     /// Length of the window that begins with the compaction.
     #[arg(long, default_value = "30", value_parser = seconds)]
     seconds: Duration,
+    /// Also makes so many updates at full speed before the compaction, and again from its beginning on.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    busy: Option<u32>,
     /// The program that stores the first pod of each workload.
     #[arg(long, default_value = "kube-apiserver")]
     kube_apiserver: PathBuf,
@@ -88,6 +91,10 @@ struct Round {
     /// Small writes from the compaction on, and the disk space at the end of that window.
     compacting: Quantiles,
     compacted_disk_bytes: u64,
+    /// Updates a second before and during the compaction, with `--busy`.
+    busy_per_second: Option<(f64, f64)>,
+    /// A list after the members' files were dropped from the page cache.
+    cold_list_seconds: f64,
     /// Writes that failed during the join or the compaction.
     failed: u64,
 }
@@ -194,11 +201,13 @@ impl Bench<'_> {
         cluster.restart(follower)?;
         let start_seconds = cluster.answers(follower, false).await?.as_secs_f64();
 
-        let (compacting, ()) =
-            disturb(&leader, SMALL_WRITES, Duration::ZERO, self.compact(&leader)).await?;
+        let compact = self.compact(&leader, &mut client);
+        let (compacting, busy_per_second) =
+            disturb(&leader, SMALL_WRITES, Duration::ZERO, compact).await?;
         let compacted_disk_bytes = disk_bytes(cluster.folder())? / cluster.urls().len() as u64;
-        // After all this, the members still have the right values.
-        client.run("list").await?;
+        uncache(cluster.folder())?;
+        // It also shows that the members still have the right values after all this.
+        let cold_list_seconds = client.run("list").await?.seconds;
         Ok(Round {
             target: target.name.clone(),
             round,
@@ -209,6 +218,8 @@ impl Bench<'_> {
             joining: paced.waits()?,
             compacting: compacting.meanwhile,
             compacted_disk_bytes,
+            busy_per_second,
+            cold_list_seconds,
             failed: paced.failed + compacting.errors.0,
         })
     }
@@ -236,13 +247,20 @@ impl Bench<'_> {
         })
     }
 
-    async fn compact(&self, leader: &str) -> Result<()> {
+    async fn compact(&self, leader: &str, client: &mut Client) -> Result<Option<(f64, f64)>> {
+        let before = self.busy_rate(client).await?;
         let window = tokio::time::sleep(self.arguments.seconds);
         let revision = status(leader).await?.header.context("a header")?.revision;
         let mut kv = KvClient::new(Connection::open(leader).await?);
         kv.compact(CompactionRequest { revision, physical: false }).await?;
+        let during = self.busy_rate(client).await?;
         window.await;
-        Ok(())
+        Ok(before.zip(during))
+    }
+
+    async fn busy_rate(&self, client: &mut Client) -> Result<Option<f64>> {
+        let Some(updates) = self.arguments.busy else { return Ok(None) };
+        Ok(Some(f64::from(updates) / client.run(&format!("write {updates}")).await?.seconds))
     }
 }
 
@@ -269,6 +287,7 @@ fn tables(rows: &[Round]) -> String {
         &[
             Column::compared("first list", 1, |row: &Round| row.filled.list_seconds[0]),
             Column::compared("list again", 1, |row| row.filled.list_seconds[1]),
+            Column::compared("cold list", 1, |row| row.cold_list_seconds),
             Column::compared("start", 2, |row| row.start_seconds),
             Column::compared("join", 1, |row| row.join_seconds),
             Column::plain("joining p99", 0, |row| row.joining.p99_micros as f64 / 1e3),
@@ -277,5 +296,18 @@ fn tables(rows: &[Round]) -> String {
             Column::plain("failed", 0, |row| row.failed as f64),
         ],
     );
-    format!("{writes}\n{life}")
+    if rows.iter().all(|row| row.busy_per_second.is_none()) {
+        return format!("{writes}\n{life}");
+    }
+    let busy = table(
+        "Updates a second, with the new member.",
+        rows,
+        &[
+            Column::compared("before the compaction", 0, |row: &Round| {
+                row.busy_per_second.unwrap_or_default().0
+            }),
+            Column::compared("during it", 0, |row| row.busy_per_second.unwrap_or_default().1),
+        ],
+    );
+    format!("{writes}\n{life}\n{busy}")
 }
