@@ -5,9 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kvd_core::ids::MemberId;
 use kvd_proto::peer::{Allotment, Demand, Surcharge};
 
-/// A flow or a user is modest if the average one has this many times its cost.
-const MODEST_FACTOR: u64 = 4;
-
 /// Each member may use at least one of so many parts of the window, so that a client who begins there need not wait for the
 /// next census.
 pub(super) const PARTS_MAX: u64 = 8;
@@ -48,14 +45,9 @@ impl Census {
         counted.waited |= demand.waited;
     }
 
-    /// Whether a flow or a user has asked for much less than the others.
-    pub(super) fn has_modest(&self) -> bool {
-        let mut users = BTreeMap::<u64, u64>::new();
-        for ([user, ..], counted) in &self.flows {
-            let sum = users.entry(*user).or_default();
-            *sum = sum.saturating_add(counted.cost);
-        }
-        has_modest(self.flows.values().map(|it| it.cost)) || has_modest(users.values().copied())
+    /// The cost of each flow.
+    pub(super) fn costs(&self) -> impl Iterator<Item = ([u64; 4], u64)> {
+        self.flows.iter().map(|(flow, counted)| (*flow, counted.cost))
     }
 
     pub(super) fn parts(&self) -> Parts {
@@ -77,11 +69,6 @@ impl Census {
         }
         Parts(parts)
     }
-}
-
-fn has_modest(mut costs: impl ExactSizeIterator<Item = u64> + Clone) -> bool {
-    let average = costs.clone().fold(0, u64::saturating_add) / costs.len().max(1) as u64;
-    costs.any(|cost| cost < average / MODEST_FACTOR)
 }
 
 impl Parts {
@@ -131,14 +118,5 @@ mod tests {
         assert_eq!((first.cost, second.cost), (900, 300));
         // So that user gets 300 of the 900.
         assert_eq!(first.surcharges, [Surcharge { user: 7, percent: 200 }]);
-    }
-
-    #[test]
-    fn a_client_is_modest_beside_the_average() {
-        assert!(!census(&[]).has_modest() && !census(&[[7, 1, 1, 1]]).has_modest());
-        assert!(!census(&[[7, 1, 1, 40], [7, 2, 1, 99]]).has_modest());
-        assert!(census(&[[7, 1, 1, 9], [7, 2, 1, 99]]).has_modest());
-        let many = (0..99).map(|connection| [7, 1, connection, 9]);
-        assert!(census(&many.chain([[8, 1, 99, 9]]).collect::<Vec<_>>()).has_modest());
     }
 }

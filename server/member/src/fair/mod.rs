@@ -6,6 +6,7 @@
 //!   semaphore   permits in that order, for memory and for the rest
 //!   window      how much may be in flight, judged by the latency      pure
 //!   census      who asks for how much, and each member's part of that pure
+//!   modesty     whether some client asks for much less than the rest  pure
 //!   throttle    a semaphore of that size
 //!   trickle     a few small writes, while a checkpoint is overdue
 //! ```
@@ -18,6 +19,7 @@
 
 mod census;
 mod flow;
+mod modesty;
 mod queue;
 mod semaphore;
 mod throttle;

@@ -9,6 +9,7 @@ use kvd_proto::peer::{self, Allotment, Load};
 use tokio::time::Instant;
 
 use super::census::{Census, HERE, Parts};
+use super::modesty::Modesty;
 use super::window::{Sample, Window};
 use super::{Demand, Flow, Permit, Semaphore};
 use crate::limits::{FAIR_SLACK, FAIR_SLACK_FOR_MODEST};
@@ -18,9 +19,6 @@ const AMOUNT_MAX_DIVISOR: u64 = 4;
 
 /// How long a census lasts.
 const CENSUS: Duration = Duration::from_millis(200);
-
-/// How long a modest client is expected to come back.
-const MODEST_REMEMBERED: Duration = Duration::from_secs(5);
 
 /// How long the window stays divided among the members after too much was in flight. While the log keeps up, dividing it
 /// would only make some wait.
@@ -40,7 +38,8 @@ struct Control {
     census: Census,
     census_begun: Instant,
     parts: Parts,
-    modest_until: Instant,
+    modesty: Modesty,
+    has_modest: bool,
     congested_until: Instant,
     /// The cost in flight at each member that has forwarded requests during this census.
     loads: BTreeMap<MemberId, u64>,
@@ -80,7 +79,8 @@ impl Throttle {
             census: Census::default(),
             census_begun: now,
             parts: Parts::default(),
-            modest_until: now,
+            modesty: Modesty::new(now),
+            has_modest: false,
             congested_until: now,
             loads: BTreeMap::new(),
             told: None,
@@ -177,14 +177,12 @@ impl Control {
     fn end_round(&mut self, leads: bool, now: Instant) {
         if now - self.census_begun >= CENSUS {
             let census = std::mem::take(&mut self.census);
-            if census.has_modest() {
-                self.modest_until = now + MODEST_REMEMBERED;
-            }
+            self.has_modest = self.modesty.judge(census.costs(), now);
             self.parts = if now < self.congested_until { census.parts() } else { Parts::default() };
             self.census_begun = now;
             self.loads.clear();
         }
-        let slack = if now < self.modest_until { FAIR_SLACK_FOR_MODEST } else { FAIR_SLACK };
+        let slack = if self.has_modest { FAIR_SLACK_FOR_MODEST } else { FAIR_SLACK };
         // A follower's latency includes the leader's queue. Its own window is for the case that the follower is the limit.
         if self.window.adjust(if leads { slack } else { 2 * slack }, now) {
             self.congested_until = now + CONGESTION_REMEMBERED;

@@ -149,7 +149,7 @@ impl Catalog {
         Outlines::new(files.filter_map(|named| Some((named.first?, named.file, named.dead))))
     }
 
-    /// Divides a checkpoint into that of the inner store and the change of the files. `fresh` has all its large blocks;
+    /// Divides a checkpoint into one for the inner store and the change of the files. `fresh` has all its large blocks;
     /// without it, they go to the inner store.
     pub(super) fn plan(
         &self,
