@@ -26,7 +26,7 @@ use crate::target::{Cluster, Target, status};
 use crate::workload::key;
 
 /// Space that the data may take, as a multiple of the live data.
-const ROOM: f64 = 2.5;
+const ROOM: f64 = 1.5;
 
 /// Pause between two checks of the disk space.
 const LOOK: Duration = Duration::from_millis(500);
@@ -86,7 +86,7 @@ struct Round {
     p99_ratio: f64,
     /// Until the compaction request was answered.
     answer_seconds: f64,
-    /// From the request until all members' data takes less than 2.5 times the live data; nothing if
+    /// From the request until all members' data takes less than 1.5 times the live data; nothing if
     /// that did not happen within the window.
     room_seconds: Option<f64>,
     /// Disk space of one member's folder, before and at the end of the window, and its live data
@@ -256,7 +256,7 @@ async fn room(cluster: &Cluster) -> Result<(u64, u64)> {
 fn compaction_table(rows: &[Round]) -> String {
     table(
         "Latency of puts at a given rate, milliseconds, before a compaction of all that can go and from its beginning \
-         on; seconds until a member's folder takes less than 2.5 times what is alive in it (-1: not in this window).",
+         on; seconds until a member's folder takes less than 1.5 times what is alive in it (-1: not in this window).",
         rows,
         &[
             Column::compared("quiet p99", 2, |row: &Round| row.quiet.p99_micros as f64 / 1e3),

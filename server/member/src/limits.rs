@@ -182,6 +182,10 @@ pub(crate) const RECLAIM_RETRY: Duration = Duration::from_secs(30);
 /// took when it was last rewritten.
 pub(crate) const RECLAIM_RATIO_PERCENT: u64 = 200;
 
+/// The same after a compaction, so that freeing a byte copies at most three. It is not the rule, because sled may take
+/// this much for small records without any garbage.
+pub(crate) const RECLAIM_COMPACTED_PERCENT: u64 = 133;
+
 /// Pause after a step of rewriting a state, in multiples of that step's length, so that the log gets the disk in
 /// between.
 pub(crate) const RECLAIM_PAUSE: u32 = 1;

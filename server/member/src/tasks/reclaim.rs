@@ -1,5 +1,5 @@
 //! Frees disk space while the member serves. Files of large values are merged and deleted one by one. sled never shrinks
-//! by itself, so it is copied when it is mostly garbage.
+//! by itself, so it is copied when a compaction leaves a quarter of it as garbage, or when half of it is.
 //!
 //! ```text
 //!   sled takes much more space than its live data, or a client asks
@@ -24,8 +24,8 @@ use crate::apply::{Applier, Repack};
 use crate::fence::Fence;
 use crate::handles::Handles;
 use crate::limits::{
-    HISTORY_BYTES, HISTORY_REVISIONS_PER_KEY, RECLAIM_LOOK, RECLAIM_PAUSE, RECLAIM_RATIO_PERCENT,
-    RECLAIM_RETRY, RECLAIM_SPARE_BYTES, RECLAIM_WORTH_BYTES,
+    HISTORY_BYTES, HISTORY_REVISIONS_PER_KEY, RECLAIM_COMPACTED_PERCENT, RECLAIM_LOOK,
+    RECLAIM_PAUSE, RECLAIM_RATIO_PERCENT, RECLAIM_RETRY, RECLAIM_SPARE_BYTES, RECLAIM_WORTH_BYTES,
 };
 use crate::raft::Checkpoints;
 use crate::request::{Defragment, ReclaimError};
@@ -44,10 +44,10 @@ impl Size {
     /// Whether enough can be freed: the state takes much more than its live data, and much more than the same amount of
     /// data took after the last rewrite. The second condition is needed because small records take more space than
     /// large ones.
-    fn is_worth_it(self, last: Option<Self>) -> bool {
-        let much = |usual: u64| {
-            self.taken > RECLAIM_WORTH_BYTES + usual.saturating_mul(RECLAIM_RATIO_PERCENT) / 100
-        };
+    fn is_worth_it(self, last: Option<Self>, was_compacted: bool) -> bool {
+        let percent = if was_compacted { RECLAIM_COMPACTED_PERCENT } else { RECLAIM_RATIO_PERCENT };
+        let much =
+            |usual: u64| self.taken > RECLAIM_WORTH_BYTES + usual.saturating_mul(percent) / 100;
         let then = last.map_or(0, |last| {
             // A nearly empty state says nothing about the space for each byte.
             if last.alive < RECLAIM_WORTH_BYTES {
@@ -99,6 +99,8 @@ impl Reclaim {
         mut asked: mpsc::Receiver<Defragment>,
     ) -> Result<(), ReclaimError> {
         let (mut last, mut compacted) = (None, None);
+        // The compaction whose garbage the last copy left out.
+        let mut freed = self.applier.published().view().compacted();
         let mut not_before = Instant::now();
         loop {
             let mut askers = tokio::select! {
@@ -120,7 +122,7 @@ impl Reclaim {
             }
             // During a compaction, the copy would include history that is about to be removed.
             let is_due = Instant::now() >= not_before
-                && before.is_worth_it(last)
+                && before.is_worth_it(last, compacted > freed)
                 && !self.applier.pins().is_compacting();
             if askers.is_empty() && !is_due || self.fence.is_raised() {
                 continue;
@@ -132,7 +134,7 @@ impl Reclaim {
             let after = self.size().await;
             match &done {
                 Ok(()) => {
-                    last = Some(after);
+                    (last, freed) = (Some(after), compacted);
                     tracing::info!(
                         bytes_before = before.taken,
                         bytes_after = after.taken,
@@ -303,14 +305,23 @@ mod tests {
     #[test]
     fn what_cannot_be_had_smaller_is_left_as_it_is() {
         let size = |taken: u64, alive: u64| Size { taken: taken << 20, alive: alive << 20 };
-        assert!(size(2000, 200).is_worth_it(None));
-        assert!(!size(30, 0).is_worth_it(None), "a new store takes some room too");
-        assert!(!size(300, 200).is_worth_it(None));
+        assert!(size(2000, 200).is_worth_it(None, false));
+        assert!(!size(30, 0).is_worth_it(None, false), "a new store takes some room too");
+        assert!(!size(300, 200).is_worth_it(None, false));
         // Small records take twice the space of their bytes.
         let last = Some(size(500, 200));
-        assert!(!size(500, 200).is_worth_it(last) && !size(1000, 400).is_worth_it(last));
-        assert!(size(1100, 200).is_worth_it(last));
-        assert!(size(1000, 200).is_worth_it(Some(size(1, 0))));
-        assert!(!size(100, 0).is_worth_it(Some(size(100, 0))), "the rows of leases stay");
+        assert!(
+            !size(500, 200).is_worth_it(last, false) && !size(1000, 400).is_worth_it(last, false)
+        );
+        assert!(size(1100, 200).is_worth_it(last, false));
+        assert!(size(1000, 200).is_worth_it(Some(size(1, 0)), false));
+        assert!(!size(100, 0).is_worth_it(Some(size(100, 0)), false), "the rows of leases stay");
+    }
+
+    #[test]
+    fn a_compaction_frees_a_quarter() {
+        let size = |taken: u64| Size { taken: taken << 20, alive: 1000 << 20 };
+        assert!(size(1400).is_worth_it(None, true) && !size(1300).is_worth_it(None, true));
+        assert!(!size(1400).is_worth_it(Some(size(1400)), true), "the last copy was no smaller");
     }
 }
