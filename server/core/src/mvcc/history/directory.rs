@@ -2,6 +2,7 @@
 //!
 //! After a merge, empty slots remain before the new block's slot, with its first change, until the next cleanup.
 //! Removing them at once would move all slots after them, and the writer would wait for it.
+//! For the same reason, the slots of freed blocks stay until they are many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,6 +10,9 @@ use std::ops::Range;
 use crate::checkpoint::BlockId;
 use crate::ids::{ChangeId, Index};
 use crate::outcome::Fatal;
+
+/// The slots of freed blocks are removed once they are one in so many.
+const CLEANUP_DIVISOR: usize = 16;
 
 /// One sealed block: 40 bytes.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +80,8 @@ pub(super) struct Directory {
     dirty: BTreeSet<ChangeId>,
     /// Whether a merge has left empty slots.
     has_empty: bool,
+    /// Freed blocks that may still have a slot.
+    gone: Vec<BlockId>,
     sums: Sums,
 }
 
@@ -176,17 +182,14 @@ impl Directory {
         self.dirty.len()
     }
 
-    /// Blocks whose marks changed since the last call, in order. This walks through the slots once: compaction marks
-    /// tens of thousands of blocks, and looking up each would hold up the writer.
+    /// Blocks whose marks changed since the last call, in order.
     pub(super) fn take_dirty(&mut self) -> impl Iterator<Item = &mut Slot> {
-        let position = |change: Option<&ChangeId>| self.position(*change?);
-        let from = position(self.dirty.first()).unwrap_or(0);
-        let end = position(self.dirty.last()).map_or(0, |last| last + 1);
-        let mut dirty = std::mem::take(&mut self.dirty).into_iter().peekable();
-        // Empty slots come before the block whose first change they share.
-        self.slots[from..end].iter_mut().filter(|slot| slot.records > 0).filter(move |slot| {
-            while dirty.next_if(|first| *first < slot.id.first).is_some() {}
-            dirty.next_if_eq(&slot.id.first).is_some()
+        let mut rest = self.slots.as_mut_slice();
+        std::mem::take(&mut self.dirty).into_iter().filter_map(move |first| {
+            let passed = leading(rest, |slot| slot.id.first <= first);
+            // Empty slots come before the block whose first change they share.
+            let slot = rest.split_off_mut(..passed)?.last_mut()?;
+            (slot.id.first == first && slot.records > 0).then_some(slot)
         })
     }
 
@@ -211,32 +214,75 @@ impl Directory {
 
     /// Groups freed blocks, given in order, into runs: no block with a live record lies between two blocks of a run.
     pub(super) fn runs(&self, freed: &[BlockId]) -> Vec<Vec<BlockId>> {
-        let first = freed.first().map_or(0, |id| self.position(id.first).unwrap_or(0));
-        let mut staying = self.slots[first..].iter().filter(|slot| !slot.is_dead()).peekable();
+        let mut rest = self.slots.as_slice();
         let mut runs: Vec<Vec<BlockId>> = Vec::new();
         for id in freed {
-            let mut is_cut = false;
-            while staying.next_if(|slot| slot.id < *id).is_some() {
-                is_cut = true;
-            }
+            let between;
+            (between, rest) = rest.split_at(leading(rest, |slot| slot.id < *id));
             match runs.last_mut() {
-                Some(run) if !is_cut => run.push(*id),
+                Some(run) if between.iter().all(Slot::is_dead) => run.push(*id),
                 _ => runs.push(vec![*id]),
             }
         }
         runs
     }
 
-    /// Removes the blocks in `gone`, given in order, of which none has a live record, and all empty slots. This walks
-    /// through all slots once, however many there are to remove, because the writer waits for it.
+    /// Removes all empty slots and, sooner or later, the blocks in `gone`, of which none has a live record. That moves all
+    /// slots, and a compaction frees some blocks with each checkpoint.
     pub(super) fn remove(&mut self, gone: &[BlockId]) {
-        if !std::mem::take(&mut self.has_empty) && gone.is_empty() {
+        self.gone.extend(gone);
+        if !std::mem::take(&mut self.has_empty)
+            && self.gone.len() <= self.slots.len() / CLEANUP_DIVISOR
+        {
             return;
         }
+        let mut gone = std::mem::take(&mut self.gone);
+        gone.sort();
         let mut gone = gone.iter().peekable();
         self.slots.retain(|slot| {
             while gone.next_if(|id| **id < slot.id).is_some() {}
             slot.records > 0 && gone.peek() != Some(&&slot.id)
         });
+    }
+}
+
+/// Like `partition_point`, but its time depends only on the result. So visiting some slots in order costs neither a walk
+/// through all of them nor a whole search for each.
+fn leading(slots: &[Slot], is_before: impl Fn(&Slot) -> bool) -> usize {
+    let mut end = 1;
+    while slots.get(end).is_some_and(&is_before) {
+        end *= 2;
+    }
+    end / 2 + slots[end / 2..end.min(slots.len())].partition_point(is_before)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Revision;
+
+    fn id(main: i64) -> BlockId {
+        BlockId { first: ChangeId { main: Revision(main), sub: 0 }, sequence: 1 }
+    }
+
+    /// Frees these blocks as a checkpoint does, and returns the lengths of their runs.
+    fn free(directory: &mut Directory, mains: &[i64]) -> Vec<usize> {
+        let freed: Vec<BlockId> = mains.iter().copied().map(id).collect();
+        freed.iter().for_each(|id| directory.forget(id.first, 0).unwrap());
+        assert_eq!(directory.take_dirty().map(|slot| slot.id).collect::<Vec<_>>(), freed);
+        let runs = directory.runs(&freed);
+        directory.remove(&freed);
+        runs.iter().map(Vec::len).collect()
+    }
+
+    #[test]
+    fn few_freed_blocks_move_no_slot_and_are_freed_only_once() {
+        let mut directory = Directory::default();
+        (0..100).for_each(|main| directory.push(Slot::plain(id(main), 1)));
+        assert_eq!(free(&mut directory, &[0, 1, 64, 99]), [2, 1, 1]);
+        assert_eq!(directory.slots().len(), 100);
+        assert_eq!(free(&mut directory, &[63, 65, 67]), [2, 1]);
+        assert_eq!(directory.slots().len(), 93);
+        assert!(directory.is_counted() && directory.sums().blocks == 93);
     }
 }
