@@ -52,6 +52,7 @@ pub struct SplitStore {
     /// Held during a commit, and while a merged file is staged or the directory changes.
     writer: Mutex<()>,
     next_number: AtomicU64,
+    writes_files: AtomicBool,
     converts: AtomicBool,
     is_suspect: AtomicBool,
 }
@@ -78,13 +79,20 @@ impl SplitStore {
             inner,
             disk: RwLock::new(disk),
             writer: Mutex::new(()),
+            writes_files: AtomicBool::new(false),
             converts: AtomicBool::new(false),
             is_suspect: AtomicBool::new(names.iter().any(|name| name == SUSPECT)),
         })
     }
 
-    /// Lets merges move large blocks out of the inner store. The data directory must have [`Format::Fourth`].
+    /// Lets commits write all large blocks into files. The data directory must have [`Format::Fourth`].
+    pub fn begin_files(&self) {
+        self.writes_files.store(true, Ordering::Relaxed);
+    }
+
+    /// The same, and lets merges move large blocks out of the inner store.
     pub fn begin_conversion(&self) {
+        self.begin_files();
         self.converts.store(true, Ordering::Relaxed);
     }
 
@@ -100,11 +108,11 @@ impl SplitStore {
 
     /// Continues in another directory. `relocate` gets the paths of the files that are in use, and must link them there.
     /// No commit runs meanwhile, and the caller runs no merge.
-    pub fn move_to(
+    pub fn move_to<E>(
         &self,
         disk: Arc<dyn Disk>,
-        relocate: impl FnOnce(&[PathBuf]) -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
+        relocate: impl FnOnce(&[PathBuf]) -> Result<(), E>,
+    ) -> Result<(), E> {
         let _writer = self.writer();
         let paths: Vec<PathBuf> = self.catalog().in_use().map(|it| file::path(it.number)).collect();
         relocate(&paths)?;
@@ -118,7 +126,7 @@ impl SplitStore {
     /// Writes the large blocks of a checkpoint, unless an earlier release may still have to read the directory.
     fn write_large(&self, checkpoint: &Checkpoint) -> Result<Option<Indexed>, StoreError> {
         let large = || checkpoint.blocks.iter().filter(|(_, block)| LargeBlock::is_one(block));
-        let is_allowed = self.converts.load(Ordering::Relaxed)
+        let is_allowed = self.writes_files.load(Ordering::Relaxed)
             || self.catalog().in_use().next().is_some()
             || large().any(|(_, block)| Format::of_block(block) >= Format::Fourth);
         if !is_allowed {

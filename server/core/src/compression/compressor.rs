@@ -4,6 +4,7 @@
 //! pod of a workload becomes one, and a value that resembles no other never does.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -29,10 +30,17 @@ const RECENT_MAX: usize = 1024;
 /// Values that wait to become dictionaries. Further ones are left out, and a later value takes their place.
 const WISHES_MAX: usize = 64;
 
+/// After so many values in a row that looked random and did not shrink, only one in [`RANDOM_TRIED_EVERY`] is tried.
+/// Encrypted values never shrink, but copies of one archive do, once they have a dictionary.
+const RANDOM_MISSES_MAX: u64 = 256;
+const RANDOM_TRIED_EVERY: u64 = 61;
+
 /// Compresses values for one member.
 #[derive(Debug, Default)]
 pub struct Compressor {
     memory: Mutex<Memory>,
+    /// Values that looked random since the last such value that shrank.
+    random_misses: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +94,18 @@ impl Compressor {
         if !is_large(value) {
             return None;
         }
+        if !looks_random(value) {
+            return self.attempt(value, dictionaries);
+        }
+        let misses = self.random_misses.fetch_add(1, Ordering::Relaxed);
+        if misses >= RANDOM_MISSES_MAX && !misses.is_multiple_of(RANDOM_TRIED_EVERY) {
+            return None;
+        }
+        self.attempt(value, dictionaries)
+            .inspect(|_| self.random_misses.store(0, Ordering::Relaxed))
+    }
+
+    fn attempt(&self, value: &[u8], dictionaries: &Dictionaries) -> Option<Compressed> {
         let sketch = Sketch::of(value);
         let nearest = dictionaries.nearest(&sketch).filter(|(similarity, _)| *similarity >= USEFUL);
         let compressed = compress(value, nearest.map(|(_, dictionary)| &**dictionary));
@@ -141,4 +161,39 @@ impl Memory {
 
 fn is_large(value: &[u8]) -> bool {
     (LARGE_VALUE_BYTES..=COMPRESSED_BYTES_MAX).contains(&value.len())
+}
+
+/// Judges a large value by 256 of its bytes. Random ones have about 162 different values, and text has fewer than 100.
+fn looks_random(value: &[u8]) -> bool {
+    let mut seen = [false; 256];
+    for part in value.chunks_exact(value.len() / 8) {
+        part.iter().rev().take(32).for_each(|byte| seen[usize::from(*byte)] = true);
+    }
+    seen.iter().filter(|is_seen| **is_seen).count() > 140
+}
+
+#[cfg(test)]
+mod tests {
+    use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+    use super::*;
+    use crate::ids::Index;
+
+    fn noise(seed: u64) -> Vec<u8> {
+        (0..512_u64)
+            .flat_map(|at| xxh3_64_with_seed(&at.to_be_bytes(), seed).to_be_bytes())
+            .collect()
+    }
+
+    #[test]
+    fn few_random_values_are_tried_until_one_shrinks() {
+        let (compressor, mut dictionaries) = (Compressor::default(), Dictionaries::default());
+        dictionaries.add(Index(1), &noise(0));
+        let shrinks = |value: &[u8]| compressor.compress(value, &dictionaries).is_some();
+        assert!(!(1..1000).any(|seed| shrinks(&noise(seed))));
+        assert!(compressor.memory().recent.len() < 300, "each attempt leaves a sketch");
+        assert!(shrinks("text ".repeat(999).as_bytes()));
+        assert!((0..RANDOM_TRIED_EVERY).any(|_| shrinks(&noise(0))));
+        assert!(shrinks(&noise(0)));
+    }
 }

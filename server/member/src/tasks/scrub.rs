@@ -12,6 +12,7 @@ use kvd_core::codec::Format;
 use kvd_core::ids::ChangeId;
 use kvd_core::view::Converted;
 use kvd_storage::space::Level;
+use kvd_storage::split_store::SplitStore;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -59,20 +60,22 @@ impl Scrub {
             tokio::time::sleep(self.poll).await;
             let generation = self.checkpoints.generation();
             self.ensure_unsuspected()?;
-            // Only now, because values that will be compressed need not be moved first.
-            if converted == Some(generation) && self.may_convert() {
-                self.begin_moving().await?;
+            if self.may_convert() {
+                self.leave_sled(SplitStore::begin_files).await?;
             }
-            if Instant::now() < due && (converted == Some(generation) || !self.may_convert()) {
-                continue;
-            }
-            match self.pass(generation).await {
-                Ok(is_converted) => {
-                    due = Instant::now() + SCRUB_INTERVAL;
-                    converted = is_converted.then_some(generation);
+            if Instant::now() >= due || (converted != Some(generation) && self.may_convert()) {
+                match self.pass(generation).await {
+                    Ok(is_converted) => {
+                        due = Instant::now() + SCRUB_INTERVAL;
+                        converted = is_converted.then_some(generation);
+                    }
+                    Err(error @ ReclaimError::Fatal(_)) => return Err(error),
+                    Err(reason) => tracing::debug!(%reason, "the scrub will begin again"),
                 }
-                Err(error @ ReclaimError::Fatal(_)) => return Err(error),
-                Err(reason) => tracing::debug!(%reason, "the scrub will begin again"),
+            }
+            // Only now, because values that will be compressed need not be moved first.
+            if converted == Some(self.checkpoints.generation()) && self.may_convert() {
+                self.leave_sled(SplitStore::begin_conversion).await?;
             }
         }
     }
@@ -85,14 +88,14 @@ impl Scrub {
         Ok(())
     }
 
-    /// Lets the large values that do not compress move from sled into files, if there are any.
-    async fn begin_moving(&self) -> Result<(), ReclaimError> {
+    /// Takes a step from sled to files of values, if sled has large values.
+    async fn leave_sled(&self, step: fn(&SplitStore)) -> Result<(), ReclaimError> {
         let stores = Arc::clone(&self.stores);
         let begin = move || {
             let store = stores.live();
             match store.usage().unconverted {
                 0 => Ok(()),
-                _ => stores.require(Format::Fourth).map(|()| store.begin_conversion()),
+                _ => stores.require(Format::Fourth).map(|()| step(&store)),
             }
         };
         self.aside.run(begin).await.unwrap_or(Ok(())).map_err(fatal)
