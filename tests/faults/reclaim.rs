@@ -165,6 +165,19 @@ fn files_of_values_follow_their_live_data() -> anyhow::Result<()> {
     hold(340)
 }
 
+#[test]
+fn a_defragmentation_names_a_file_of_values_that_is_gone() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Program::kvd()?, 1, &["--snapshot-count=1".to_owned()])?;
+    let (endpoints, data_dir) = (cluster.endpoints(), cluster.members()[0].data_dir());
+    Caller::new(&endpoints)?.put("large", "v".repeat(LARGE))?;
+    fs::remove_file(wait::ok("the value is in a file", || {
+        value_files(data_dir)?.pop().context("none")
+    })?)?;
+    let refused = defragment(&endpoints[0], PATIENCE).err().context("it has succeeded")?;
+    ensure!(format!("{refused:#}").contains("values/1: No such file"), "{refused:#}");
+    Ok(())
+}
+
 /// Members free space without a request, while clients write.
 #[test]
 fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {

@@ -144,7 +144,7 @@ impl StoreError {
     /// For a caller that cannot go on without the store. Tells invalid content from a device that failed.
     pub fn into_fatal(self) -> Fatal {
         match self {
-            Self::Corrupt(_) => Fatal::Store(self.to_string()),
+            Self::Corrupt(reason) => Fatal::Store(reason),
             Self::Failed(_) | Self::NoSpace => Fatal::Device(self.to_string()),
         }
     }

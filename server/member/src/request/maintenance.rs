@@ -59,6 +59,9 @@ pub enum ReclaimError {
     /// The copy did not catch up with the store.
     #[error("the disk has no room, or clients write too much")]
     Unfinished,
+    /// A file of values is gone, or the file system has no hard links.
+    #[error("cannot create a hard link to a file of values: {0}")]
+    Unlinked(Arc<std::io::Error>),
     /// The store cannot be read or written, so the member stops.
     #[error(transparent)]
     Fatal(Arc<dyn std::error::Error + Send + Sync>),

@@ -71,7 +71,7 @@ pub trait Renewal: Send {
 }
 
 /// How far a renewal has got.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum Renewed {
     /// There is more to do.
     Partly,
@@ -79,6 +79,8 @@ pub enum Renewed {
     Entirely,
     /// There was no room, or the store was written to faster than it could be copied: the renewal must be given up.
     Vain,
+    /// The files of values could not be linked. The live store is unharmed, and the renewal must be given up.
+    Unlinked(std::io::Error),
 }
 
 /// A complete store that is not live yet.

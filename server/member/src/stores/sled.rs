@@ -115,6 +115,7 @@ fn open_state(
         let state = State::open(Arc::clone(&stored.store) as _, StateOptions::DEFAULT);
         let state = state.map_err(|error| match error {
             Fatal::Device(reason) => StoreError::Failed(reason),
+            Fatal::Store(reason) => StoreError::Corrupt(reason),
             broken => StoreError::Corrupt(broken.to_string()),
         })?;
         Ok((stored, state))
@@ -294,6 +295,15 @@ struct Renewing {
     turn: Option<Turn>,
 }
 
+/// Why a complete copy did not become the live state.
+#[derive(Debug, thiserror::Error)]
+enum NotMoved {
+    #[error(transparent)]
+    Link(io::Error),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
 impl Renewal for Renewing {
     fn step(&mut self) -> Result<Renewed, StoreError> {
         let copied = match &mut self.copy {
@@ -309,18 +319,22 @@ impl Renewal for Renewing {
         let Some(copy) = self.copy.take() else { return Ok(Renewed::Entirely) };
         let (Stored { store, home }, place) = (&self.stored, &self.place);
         let moved = store.move_to(Arc::new(RealDisk::new(&place.path)), |files| {
-            home.folder().link(files, &place.path)?;
+            home.folder().link(files, &place.path).map_err(NotMoved::Link)?;
+            folder::sync_links(files, &place.path).map_err(failed)?;
             home.exchange(|| {
                 let folder = Folder::new(Arc::new(copy.finish()?));
                 place.switch(|live| {
                     assert!(Arc::ptr_eq(&live.home, home), "one store is built at a time")
                 })?;
                 Ok(folder)
-            })
+            })?;
+            Ok(())
         });
         match moved {
-            Err(StoreError::NoSpace) => Ok(Renewed::Vain),
-            moved => moved.map(|()| Renewed::Entirely),
+            Ok(()) => Ok(Renewed::Entirely),
+            Err(NotMoved::Link(error)) => Ok(Renewed::Unlinked(error)),
+            Err(NotMoved::Store(StoreError::NoSpace)) => Ok(Renewed::Vain),
+            Err(NotMoved::Store(error)) => Err(error),
         }
     }
 

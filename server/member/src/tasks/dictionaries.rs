@@ -45,6 +45,9 @@ pub(super) async fn remove(cluster: Cluster, writer: Arc<Writer>, is_on: bool, i
         let ids: Vec<Index> = unused.intersection(&unused_before).copied().collect();
         if !ids.is_empty() && cluster.leads() {
             change(&writer, DictionaryChange::Remove(ids)).await;
+            if cluster.view().dictionaries().is_empty() {
+                tracing::info!("removed all dictionaries");
+            }
         }
         unused_before = unused;
     }

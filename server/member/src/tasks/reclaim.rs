@@ -247,6 +247,10 @@ impl Reclaim {
             let in_vain = match renewed.map_err(fatal)? {
                 Renewed::Entirely => return Ok(()),
                 Renewed::Vain => ReclaimError::Unfinished,
+                Renewed::Unlinked(error) => {
+                    tracing::warn!(%error, "cannot create hard links to the files of values");
+                    ReclaimError::Unlinked(Arc::new(error))
+                }
                 Renewed::Partly if self.turns.is_wanted() => ReclaimError::Snapshot,
                 Renewed::Partly if *self.space.borrow() < level_before => ReclaimError::LowSpace,
                 Renewed::Partly => {

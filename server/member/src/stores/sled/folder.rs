@@ -41,24 +41,17 @@ impl Folder {
         Arc::clone(&self.store)
     }
 
-    /// Gives these files of values a second name in another state's folder, durably.
-    pub(super) fn link(&self, files: &[PathBuf], to: &Path) -> Result<(), StoreError> {
+    /// Gives these files of values a second name in another state's folder. [`sync_links`] must follow.
+    pub(super) fn link(&self, files: &[PathBuf], to: &Path) -> io::Result<()> {
         if files.is_empty() {
             return Ok(());
         }
-        let disk = RealDisk::new(to);
-        let link = |file| std::fs::hard_link(self.store.dir().join(file), to.join(file));
-        let linked =
-            disk.create_dir_all(FOLDER.as_ref()).and_then(|()| files.iter().try_for_each(link));
-        if let Err(error) = linked {
-            // The live store is unharmed, as after a copy that did not fit.
-            tracing::warn!(%error, "cannot create hard links to the files of values");
-            return Err(StoreError::NoSpace);
-        }
-        [FOLDER, ""]
-            .iter()
-            .try_for_each(|folder| disk.sync_dir(folder.as_ref()))
-            .map_err(super::failed)
+        RealDisk::new(to).create_dir_all(FOLDER.as_ref())?;
+        files.iter().try_for_each(|file| {
+            std::fs::hard_link(self.store.dir().join(file), to.join(file)).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", file.display()))
+            })
+        })
     }
 
     /// Notes that another store is live, so this folder is to be deleted.
@@ -73,6 +66,15 @@ impl Drop for Folder {
             remove(self.store.dir());
         }
     }
+}
+
+/// Makes the links to these files durable.
+pub(super) fn sync_links(files: &[PathBuf], folder: &Path) -> io::Result<()> {
+    if files.is_empty() {
+        return Ok(());
+    }
+    let disk = RealDisk::new(folder);
+    [FOLDER, ""].iter().try_for_each(|name| disk.sync_dir(name.as_ref()))
 }
 
 /// Deletes the folder of a store that is not live, little by little: a file system that frees gigabytes at once delays
