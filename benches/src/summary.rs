@@ -1,4 +1,4 @@
-//! The README's table of figures, generated from the results in the repository.
+//! The table of figures in `benches/README.md`, generated from the results in the repository.
 //!
 //! Each line comes from the newest run that measured both servers.
 
@@ -76,8 +76,21 @@ const TXN_64_ON_8: Of = &[("workload", "txn"), ("clients", "64"), ("connections"
 const RANGE_64_ON_8: Of = &[("workload", "range"), ("clients", "64"), ("connections", "8")];
 const MILLION_KEYS: Of = &[("keys", "1000000")];
 
+const PODS: Of = &[("case", "120000 pods, 50000 updates")];
+
 const LINES: &[Line] = &[
-    line("throughput: puts/s, 1 client", "run", PUT_1, "/per_second").more(),
+    line("**120,000 pods:** creates/s", "objects", PODS, "/creates_per_second").more(),
+    line("updates/s, under a watch", "objects", PODS, "/updates_per_second").more(),
+    line("data directory of a member, MB", "objects", PODS, "/disk_bytes").shown(1e6, 0),
+    line("written by a member, MB", "objects", PODS, "/written_bytes").shown(1e6, 0),
+    line("first list of all pods, s", "objects", PODS, "/list_seconds/0").shown(1.0, 1),
+    line("the same list again, s", "objects", PODS, "/list_seconds/1").shown(1.0, 1),
+    line("start after `kill -9`, s", "objects", PODS, "/start_seconds").shown(1.0, 1),
+    line("a new member votes, s", "objects", PODS, "/join_seconds").shown(1.0, 1),
+    line("p99 of updates meanwhile, ms", "objects", PODS, "/joining/p99_micros").shown(1e3, 0),
+    line("p99 of puts during a compaction, ms", "objects", PODS, "/compacting/p99_micros")
+        .shown(1e3, 0),
+    line("**Values of 256 bytes:** puts/s, 1 client", "run", PUT_1, "/per_second").more(),
     line("puts/s, 64 clients with a connection each", "run", PUT_64, "/per_second").more(),
     line("p99 latency of these puts, ms", "run", PUT_64, "/p99_micros").shown(1e3, 1),
     line("CPU time of all members for each, µs", "run", PUT_64, "/server_cpu_micros"),
@@ -101,13 +114,8 @@ const LINES: &[Line] = &[
         "/follower_linearizable_seconds",
     )
     .shown(1.0, 1),
-    line(
-        "memory of three members with a million keys, MB",
-        "load",
-        MILLION_KEYS,
-        "/resident_after_bytes",
-    )
-    .shown(1e6, 0),
+    line("memory of a member with a million keys, MB", "restart", MILLION_KEYS, "/follower_bytes")
+        .shown(1e6, 0),
 ];
 
 /// One figure of one round.
@@ -153,7 +161,8 @@ fn table(folder: &Path) -> Result<String> {
     for line in LINES {
         let newest = reports.iter().find_map(|(path, report)| Some((path, line.cells(report)?)));
         if let Some((path, [own, peer, times])) = newest {
-            let source = path.with_extension("md");
+            // The page lies beside the folder.
+            let source = path.strip_prefix(folder.parent().unwrap_or(folder))?.with_extension("md");
             let source = source.display();
             let _fits =
                 writeln!(text, "| {} | {own} | {peer} | [{times} ×]({source}) |", line.title);

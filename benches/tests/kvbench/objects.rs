@@ -14,14 +14,17 @@ fn values_are_written_and_read_and_shrink_as_real_ones_do() -> Result<()> {
     for (values, bytes, ratio) in
         [("pods", 9000..20_000, 2.5..3.5), ("secrets", 1000..8000, 0.9..1.01)]
     {
-        let report =
-            report(&format!("objects {short} --values={values}"), std::slice::from_ref(&target))?;
+        let report = report(
+            &format!("objects {short} --busy=20 --values={values}"),
+            std::slice::from_ref(&target),
+        )?;
         let row = &rows(&report, 1)[0];
         assert!(
             row["value_bytes"].as_u64().is_some_and(|all| bytes.contains(&(all / 160))),
             "{row}"
         );
         assert!(row["zstd_ratio"].as_f64().is_some_and(|it| ratio.contains(&it)), "{row}");
+        assert!(row["busy_per_second"][1].as_f64() > Some(0.0), "{row}");
         assert!(row["joining"]["count"].as_u64() > Some(0), "{row}");
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The README's table has the newest measured figures.
+//! The table of results has the newest measured figures.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,6 +14,9 @@ fn the_readme_has_the_newest_figures() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let table = String::from_utf8(output.stdout).unwrap();
     assert!(table.lines().count() > 10, "hardly a table: {table}");
-    let readme = std::fs::read_to_string(root.join("README.md")).unwrap();
-    assert!(readme.contains(table.trim_end()), "`kvbench summary --into README.md` was not run");
+    let readme = std::fs::read_to_string(root.join("benches/README.md")).unwrap();
+    assert!(
+        readme.contains(table.trim_end()),
+        "`kvbench summary --into benches/README.md` was not run"
+    );
 }
