@@ -7,16 +7,20 @@
 //! Revisions in answers are hidden; a comparison with a revision refers to the write that made it. Operations on
 //! unrelated keys are searched separately. A search may take forever, so it has a limit, and covers only windows of a
 //! history.
+//!
+//! [`find_order`] is the same search for any other [`Model`].
 
 mod model;
 mod order;
 mod partition;
+mod requests;
 mod windows;
 
 use crate::history::{Nanos, OpId};
 use crate::reply::{KeyValue, Reply};
 use crate::request::Request;
 
+pub use order::{Effect, Found, Interval, Model, find_order};
 pub use windows::Windows;
 
 /// The outcome of an operation, as far as it is known.
@@ -88,7 +92,7 @@ pub fn search(window: &Window, steps_max: u64) -> Verdict {
     let mut steps = steps_max;
     let mut verdict = Verdict::Linearizable;
     for part in partition::parts(window) {
-        match order::search(&part, &mut steps) {
+        match requests::search(&part, &mut steps) {
             Verdict::Linearizable => {}
             Verdict::GaveUp => verdict = Verdict::GaveUp,
             found @ Verdict::NotLinearizable(_) => return found,
