@@ -12,7 +12,8 @@ pub mod disk;
 pub mod forwarder;
 mod log;
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -47,6 +48,8 @@ pub struct Plan {
     pub arguments: Vec<String>,
     /// Called with the member's name and each line that it logs.
     pub on_line: fn(&str, &str),
+    /// The file to which the log of every start is appended.
+    pub log_file: Option<PathBuf>,
     name: String,
     data_dir: PathBuf,
     client_url: String,
@@ -71,7 +74,17 @@ impl Plan {
             format!("--listen-peer-urls={peer_url}"),
             format!("--initial-advertise-peer-urls={peer_url}"),
         ];
-        Self { program, arguments, on_line: |_, _| {}, name, data_dir, client_url, peer_url }
+        let log_file = None;
+        Self {
+            program,
+            arguments,
+            on_line: |_, _| {},
+            log_file,
+            name,
+            data_dir,
+            client_url,
+            peer_url,
+        }
     }
 
     /// Starts the member. It may not serve yet.
@@ -86,7 +99,17 @@ impl Plan {
         // Before the process, so that a process that runs is always read.
         let log = Arc::new(Log::default());
         let (reader, name, on_line) = (Arc::clone(&log), self.name.clone(), self.on_line);
-        let read = move || reader.read(output, |line| on_line(&name, line));
+        let append = |path| File::options().create(true).append(true).open(path);
+        let file = self.log_file.as_ref().map(append).transpose().with_context(doing)?;
+        let read = move || {
+            reader.read(output, |line| {
+                on_line(&name, line);
+                if let Some(mut file) = file.as_ref() {
+                    // The member must not wait for its reader, even if the copy's disk is full.
+                    let _copied = file.write_all(format!("{line}\n").as_bytes());
+                }
+            });
+        };
         thread::Builder::new().name("member-log".to_owned()).spawn(read).with_context(doing)?;
         let mut command = Command::new(self.program.get_program());
         command.args(self.program.get_args()).args(&self.arguments);
@@ -179,6 +202,11 @@ impl Member {
     /// The flags of the member's next start.
     pub fn arguments_mut(&mut self) -> &mut Vec<String> {
         &mut self.plan.arguments
+    }
+
+    /// Replaces the program from the member's next start on.
+    pub fn set_program(&mut self, program: Command) {
+        self.plan.program = program;
     }
 
     /// The id of the member's process.

@@ -224,6 +224,11 @@ impl Certificate {
         Err(violation)
     }
 
+    /// Stops waiting for the writes of unknown outcome that ended before this moment.
+    pub(crate) fn give_up_before(&mut self, at: Nanos) {
+        self.operations.give_up_before(at);
+    }
+
     /// Advances the clock.
     pub(crate) fn tick(&mut self, at: Nanos) -> Result<(), Violation> {
         if at < self.clock {

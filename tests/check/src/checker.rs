@@ -182,6 +182,20 @@ impl Checker {
         self.note(verdict);
     }
 
+    /// The newest revision that witnesses have reported without a gap.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.certificate.state().revision()
+    }
+
+    /// Forgets writes of unknown outcome that ended before this moment and are not in the log, and leases without keys
+    /// whose time ended before it. A long history needs this to stay within its memory. If such a write still happens,
+    /// it is reported as a phantom.
+    pub fn forget_before(&mut self, at: Nanos) {
+        self.certificate.give_up_before(at);
+        self.leases.forget_before(at);
+    }
+
     /// The first violation, if one was found already.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {

@@ -223,6 +223,14 @@ impl Leases {
         Ok(())
     }
 
+    /// Forgets the leases without keys whose time ended before this moment.
+    pub(crate) fn forget_before(&mut self, at: Nanos) {
+        self.leases.retain(|_, lease| {
+            let due = lease.renewed.max(lease.asked).saturating_add(lease.ttl);
+            due >= at || !lease.keys.is_empty() || !lease.renewing.is_empty()
+        });
+    }
+
     /// Whether the leases of a put can exist, or be missing, as its outcome says.
     fn put_ended(&mut self, at: Nanos, operation: &Operation) -> Result<(), Violation> {
         if !operation.request.uses_lease() {

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_chaos::wire;
 use kvd_check::{
     Acquisition, Caller, Compare, DeleteRequest, KeyRange, Outcome, PutRequest, RangeRequest,
     Relation, Reply, Request, Target, TxnOp, TxnRequest, WatchRequest,
 };
-use kvd_client::{Client, Options, WatchAnswer};
+use kvd_client::{Client, Options};
 use tokio::time::{sleep, timeout};
 
 use super::asker::Asker;
@@ -149,18 +150,10 @@ pub(super) async fn witness(history: Arc<History>, member: u64, endpoint: String
         let request = WatchRequest::of(member, KeyRange::all(), next);
         if let Ok(mut stream) = client.watch_stream(convert::watch(&request)).await {
             while let Ok(Ok(Some(answer))) = timeout(SILENCE, stream.next()).await {
-                let response = match answer {
-                    WatchAnswer::Created(response)
-                    | WatchAnswer::Events(response)
-                    | WatchAnswer::Progress(response)
-                    | WatchAnswer::Ended { response, .. } => response,
-                };
-                // A watch that is cancelled for lack of a leader says nothing about history.
-                if !response.canceled || response.compact_revision > 0 {
-                    history.witness(epoch, member, convert::watch_response(0, &response));
-                }
+                let (response, is_last) = wire::watch_response(answer);
+                response.into_iter().for_each(|response| history.witness(epoch, member, response));
                 // After a cut, it must receive everything again.
-                if response.canceled || history.epoch() != epoch {
+                if is_last || history.epoch() != epoch {
                     break;
                 }
             }

@@ -13,9 +13,6 @@
 
 mod asker;
 mod clients;
-/// Converts the checker's requests and replies to protocol messages, and back; shared with the simulator.
-#[path = "../../sim/src/convert.rs"]
-pub mod convert;
 mod flags;
 pub mod history;
 mod judge;
@@ -28,3 +25,5 @@ pub mod run;
 pub mod site;
 mod steps;
 mod tool;
+
+pub use kvd_chaos::convert;

@@ -151,6 +151,16 @@ impl Operations {
         }
     }
 
+    /// Resolves the operations of unknown outcome that ended before this moment.
+    pub(super) fn give_up_before(&mut self, at: Nanos) {
+        let is_old = |operation: &&Operation| {
+            operation.outcome == Outcome::Unknown && operation.ended.is_some_and(|ended| ended < at)
+        };
+        let old = self.entries.values().map(|entry| &entry.operation).filter(is_old);
+        let old: BTreeSet<OpId> = old.map(|operation| operation.id).collect();
+        old.into_iter().for_each(|op| self.resolve(op));
+    }
+
     /// The operation whose put is among these events.
     pub(super) fn writer_of(&self, events: &[Event]) -> Option<OpId> {
         let put = events.iter().find(|event| event.kind == EventKind::Put)?;

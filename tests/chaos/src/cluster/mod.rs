@@ -1,0 +1,206 @@
+//! The members of a run: their processes, and the network and disks that its faults need.
+
+mod certificates;
+mod membership;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use kvd_client::{Client, Options};
+use kvd_cluster::disk::{Kind, LoopDisk};
+use kvd_cluster::{Member, Plan, start_cluster};
+use kvd_kit::cluster::Place;
+use kvd_kit::programs;
+use tokio::runtime::Handle;
+
+use crate::fault::Fault;
+use crate::go;
+use crate::network::Network;
+use crate::settings::Orders;
+use crate::workload::Workload;
+
+/// The size of a member's own file system. Its image takes only the space that is written.
+const DISK_BYTES: u64 = 2 << 30;
+
+/// How long a cluster may take to serve once no fault is left.
+pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(60);
+
+/// How long the operator's calls wait for a response.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time between two polls.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The running members.
+pub(crate) struct Cluster {
+    pub(crate) seats: Vec<Seat>,
+    pub(crate) network: Option<Network>,
+    /// The endpoints of all members, and how to connect.
+    pub(crate) options: Options,
+    client: Client,
+    runtime: Handle,
+    slowsync: Option<PathBuf>,
+    scratch: PathBuf,
+}
+
+/// One member. A replacement takes over its name and addresses.
+pub(crate) struct Seat {
+    pub(crate) member: Member,
+    /// Declared after the member, so that it is unmounted after the process has ended.
+    pub(crate) disk: Option<LoopDisk>,
+}
+
+/// The location of the cluster's backups.
+pub(crate) fn backups(scratch: &Path) -> String {
+    format!("file://{}/backups", scratch.display())
+}
+
+impl Cluster {
+    /// Starts the members with their data in `scratch` and their logs in `logs`, and waits until each serves.
+    pub(crate) fn start(orders: &Orders, scratch: &Path, logs: &Path) -> anyhow::Result<Self> {
+        let has = |test: fn(Fault) -> bool| orders.faults.iter().copied().any(test);
+        let network = has(Fault::is_of_network).then(|| Network::new(orders.members, orders.seed));
+        let network = network.transpose()?;
+        let place = |at| {
+            let place = Place { encrypted: orders.settings.tls, ..Place::new(scratch.to_owned()) };
+            let address = if network.is_some() { Network::address(at) } else { place.address };
+            Place { address, ..place }
+        };
+        let places: Vec<Place> = (0..orders.members).map(place).collect();
+        let mut options = Options::new(places.iter().map(Place::client_url));
+        options.request_timeout = orders.settings.timeout;
+        let mut flags = flags(orders, scratch);
+        if orders.settings.tls {
+            options.tls = Some(certificates::issue(scratch, &places, &mut flags)?);
+        }
+        flags.extend_from_slice(&orders.settings.server_flag);
+        let mut cluster = Self {
+            seats: Vec::new(),
+            network,
+            client: Client::lazy(options.clone().request_timeout(ADMIN_TIMEOUT))?,
+            options,
+            runtime: Handle::current(),
+            slowsync: has(|fault| fault == Fault::DiskSlow).then(go::slowsync).transpose()?,
+            scratch: scratch.to_owned(),
+        };
+        let (mut plans, mut disks) = (Vec::new(), Vec::new());
+        for (at, place) in places.iter().enumerate() {
+            let disk =
+                has(Fault::needs_disks).then(|| LoopDisk::new_in(scratch, Kind::Ext4, DISK_BYTES));
+            let (disk, name) = (disk.transpose()?, format!("m{at}"));
+            let data_dir = disk.as_ref().map_or(scratch, LoopDisk::path).join(&name);
+            let first = orders.settings.upgrade_from.as_ref().unwrap_or(&orders.server);
+            let (program, log) = (cluster.command(at, first), logs.join(format!("{name}.log")));
+            let mut plan = Plan::new(program, name, data_dir, place.client_url(), place.peer_url());
+            plan.arguments.extend_from_slice(&flags);
+            plan.log_file = Some(log);
+            plans.push(plan);
+            disks.push(disk);
+        }
+        let members = start_cluster(plans)?.into_iter().zip(disks);
+        cluster.seats = members.map(|(member, disk)| Seat { member, disk }).collect();
+        (0..orders.members).try_for_each(|at| cluster.wait_serving(at, RECOVERY_TIME))?;
+        Ok(cluster)
+    }
+
+    /// The command that runs a program as this member. Each of its words replaces itself by the next program.
+    pub(crate) fn command(&self, at: usize, program: &Path) -> Command {
+        // Ctrl-C must not reach a member, and no member may outlive this process.
+        let mut command = programs::command("setsid");
+        command.args(self.network.iter().flat_map(|network| network.enter_words(at)));
+        command.args(["setpriv", "--pdeathsig=KILL"]);
+        if let Some(slowsync) = &self.slowsync {
+            command.arg(slowsync).arg("-while").arg(self.slow_switch(at));
+        }
+        command.arg(program);
+        command
+    }
+
+    /// The member's syncs are slow while this file exists.
+    pub(crate) fn slow_switch(&self, at: usize) -> PathBuf {
+        self.scratch.join(format!("m{at}.slow"))
+    }
+
+    /// A client of one member.
+    pub(crate) fn client(&self, at: usize) -> anyhow::Result<Client> {
+        Ok(self.client.at(&self.options.endpoints[at])?)
+    }
+
+    /// The member that says that it leads, if there is one.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        self.options.endpoints.iter().position(|endpoint| {
+            let status = self.runtime.block_on(self.client.status(endpoint));
+            status.is_ok_and(|it| it.header.is_some_and(|header| header.member_id == it.leader))
+        })
+    }
+
+    /// Waits until a member answers a linearizable read. Fails at once if its process has ended.
+    pub(crate) fn wait_serving(&self, at: usize, timeout: Duration) -> anyhow::Result<()> {
+        let member = &self.seats[at].member;
+        let waited =
+            self.retry(timeout, || Ok(member.has_ended() || self.serves(at).map(|()| true)?));
+        if member.has_ended() {
+            bail!("m{at} has ended: {}", last_words(member));
+        }
+        waited.with_context(|| format!("m{at} does not serve after {timeout:?}"))
+    }
+
+    /// Reads at a member once.
+    pub(crate) fn serves(&self, at: usize) -> anyhow::Result<()> {
+        // A new connection, because an old one may wait for TCP's next retransmission.
+        let mut options = self.options.clone().request_timeout(Duration::from_millis(500));
+        options.endpoints = vec![options.endpoints.swap_remove(at)];
+        self.runtime.block_on(Client::lazy(options)?.get("marker"))?;
+        Ok(())
+    }
+
+    /// Repeats an attempt until it returns true. After the timeout, it fails with the last error.
+    pub(crate) fn retry(
+        &self,
+        timeout: Duration,
+        mut attempt: impl FnMut() -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        loop {
+            match attempt() {
+                Ok(true) => return Ok(()),
+                last if begun.elapsed() > timeout => return last.and_then(|_| bail!("timed out")),
+                _ => self.runtime.block_on(async { tokio::time::sleep(POLL).await }),
+            }
+        }
+    }
+
+    /// Deletes a stopped member's data.
+    fn wipe(&self, at: usize) -> anyhow::Result<()> {
+        let data_dir = self.seats[at].member.data_dir();
+        fs::remove_dir_all(data_dir).with_context(|| format!("deleting {}", data_dir.display()))
+    }
+}
+
+/// Why a process ended, as far as its log tells.
+pub(crate) fn last_words(member: &Member) -> String {
+    let lines = member.log();
+    let panic = lines.iter().find(|line| line.starts_with("panic") || line.contains("panicked at"));
+    panic.or(lines.last()).map_or("it logged nothing", |line| line).chars().take(400).collect()
+}
+
+fn flags(orders: &Orders, scratch: &Path) -> Vec<String> {
+    // With a short log, members catch up by entries, from a checkpoint and by snapshot.
+    let mut flags = vec!["--snapshot-count=500".to_owned()];
+    let has_catch_up_flag = |program: &Path| {
+        let help = programs::command(program).arg("--help").output();
+        let help = help.map(|help| [help.stdout, help.stderr].concat()).unwrap_or_default();
+        String::from_utf8_lossy(&help).contains("--snapshot-catchup-entries")
+    };
+    if orders.settings.upgrade_from.iter().chain([&orders.server]).all(|it| has_catch_up_flag(it)) {
+        flags.push("--snapshot-catchup-entries=200".to_owned());
+    }
+    if orders.workloads.contains(&Workload::Backup) {
+        flags.push(format!("--backup-to={}", backups(scratch)));
+        flags.extend(["--backup-every=1m".to_owned(), "--backup-keep=10m".to_owned()]);
+    }
+    flags
+}

@@ -1,0 +1,256 @@
+//! The command line of a run, and what follows from it on this machine.
+
+use std::env;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::{Args, ValueEnum, value_parser};
+use humantime::{format_duration, parse_duration};
+use kvd_kit::programs;
+
+use crate::fault::Fault;
+use crate::workload::Workload;
+use crate::{clock, go, namespaces};
+
+/// The longest fault. The checker waits [five times as long](crate::recorder) for a write of unknown outcome.
+pub(crate) const FAULT_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// The flags of `run`.
+#[derive(Args, Clone, Debug)]
+pub struct Settings {
+    /// Workloads that run together: register, set, append, wr, lock, lock-unfenced, watch, lease, request-id,
+    /// kubernetes, backup; or all, which leaves out lock-unfenced
+    #[arg(long, value_delimiter = ',', default_value = "register", value_name = "NAMES")]
+    workload: Vec<String>,
+    /// Faults that take turns: kill, kill-all, pause, partition-{majority,bridge,ring,one-way,flap}, delay, loss,
+    /// clock-{jump,drift}, power-cut, file-{flip,cut}, disk-{slow,stall,full}, members, compact, upgrade; a family such
+    /// as partition; all; or none
+    #[arg(long, value_delimiter = ',', default_value = "kill,pause", value_name = "NAMES")]
+    faults: Vec<String>,
+    /// Up to this many faults at a time
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=3), value_name = "N")]
+    pub(crate) mix: u8,
+    /// How long the clients work; a fault that has begun is completed
+    #[arg(long, default_value = "1m", value_parser = parse_duration)]
+    pub(crate) time: Duration,
+    /// How long a fault lasts; half as much time without a fault comes before it
+    #[arg(long, default_value = "5s", value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) fault_time: Duration,
+    /// The members' program [default: kvd beside this program]
+    #[arg(long, value_name = "PATH")]
+    server: Option<PathBuf>,
+    /// One more flag for all members, such as --server-flag=--unsafe-no-fsync; can be repeated
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub(crate) server_flag: Vec<String>,
+    /// The program with which the members begin; the fault upgrade replaces it by --server
+    #[arg(long, value_name = "PATH")]
+    pub(crate) upgrade_from: Option<PathBuf>,
+    /// Number of members
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=9), value_name = "N")]
+    members: u8,
+    /// Use mTLS for clients and between members
+    #[arg(long)]
+    pub(crate) tls: bool,
+    /// Operations per second of all clients together, at most
+    #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=100_000), value_name = "N")]
+    pub(crate) rate: u32,
+    /// How long a client waits for a response
+    #[arg(long, default_value = "1s", value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) timeout: Duration,
+    /// Ask for serializable reads, which may be stale
+    #[arg(long)]
+    pub(crate) serializable: bool,
+    /// Determines the faults and the clients' choices, but not the timing [default: random]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
+    /// The directory for the results; it must be new or empty [default: store/TIME-SEED]
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) out: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) judges: Judges,
+}
+
+/// The flags that choose the checkers.
+#[derive(Args, Clone, Debug)]
+pub struct Judges {
+    /// Do not ask Porcupine, even if Go is installed
+    #[arg(long)]
+    no_porcupine: bool,
+}
+
+impl Judges {
+    /// Builds Porcupine, or notes why there is no second verdict.
+    pub fn porcupine(&self, notes: &mut Vec<String>) -> Option<PathBuf> {
+        let note = |error| notes.push(format!("Porcupine gave no verdict; it needs Go: {error:#}"));
+        (!self.no_porcupine).then(go::porcupine)?.map_err(note).ok()
+    }
+}
+
+/// The settings, with all names and defaults resolved.
+#[derive(Clone, Debug)]
+pub(crate) struct Orders {
+    pub(crate) settings: Settings,
+    pub(crate) workloads: Vec<Workload>,
+    pub(crate) faults: Vec<Fault>,
+    pub(crate) members: usize,
+    pub(crate) seed: u64,
+    pub(crate) server: PathBuf,
+    /// What the server says of its version.
+    pub(crate) version: String,
+    pub(crate) is_kvd: bool,
+    /// What `all` left out, and why.
+    pub(crate) notes: Vec<String>,
+}
+
+impl Orders {
+    /// Fails if the run cannot do what a flag names.
+    pub(crate) fn new(mut settings: Settings) -> anyhow::Result<Self> {
+        let times = [settings.time, settings.fault_time, settings.timeout];
+        ensure!(!times.contains(&Duration::ZERO), "--time, --fault-time and --timeout cannot be 0");
+        let longest = settings.fault_time.max(settings.timeout);
+        ensure!(longest <= FAULT_TIME_MAX, "--fault-time and --timeout are at most 2m");
+        ensure!(settings.time.as_secs() <= 365 * 86_400, "--time is at most 365d");
+        let beside = env::current_exe()?.with_file_name("kvd");
+        let (server, version) = identify(settings.server.as_ref().unwrap_or(&beside))
+            .context("--server names no program that runs; `cargo build --release` builds kvd")?;
+        if let Some(old) = &mut settings.upgrade_from {
+            *old = identify(old).context("--upgrade-from names no program that runs")?.0;
+        }
+        let mut orders = Self {
+            workloads: Vec::new(),
+            faults: Vec::new(),
+            members: settings.members.into(),
+            seed: settings.seed.unwrap_or_else(|| fresh_seed().into()),
+            server,
+            is_kvd: version.contains("kvd-"),
+            version,
+            notes: Vec::new(),
+            settings,
+        };
+        let mut notes = Vec::new();
+        let (words, notes_of) = (&orders.settings.workload, &mut notes);
+        orders.workloads =
+            choose("workload", words, Workload::named, |it| orders.allows(it), notes_of)?;
+        let (words, notes_of) = (&orders.settings.faults, &mut notes);
+        orders.faults = choose("fault", words, Fault::named, |it| orders.can_cause(it), notes_of)?;
+        let is_upgraded = orders.faults.contains(&Fault::Upgrade);
+        ensure!(
+            is_upgraded || orders.settings.upgrade_from.is_none(),
+            "--upgrade-from needs the fault upgrade"
+        );
+        Ok(Self { notes, ..orders })
+    }
+
+    /// The program that restores backups.
+    pub(crate) fn kvctl(&self) -> PathBuf {
+        self.server.with_file_name("kvctl")
+    }
+
+    /// The command that repeats the run.
+    pub(crate) fn command(&self) -> String {
+        let settings = &self.settings;
+        let time = |time| format_duration(time).to_string().replace(' ', "");
+        let mut words = vec![
+            quoted(env::current_exe().unwrap_or_else(|_| "kvd-chaos".into())),
+            format!("run --workload {} --faults {}", names(&self.workloads), names(&self.faults)),
+            format!("--mix {} --time {}", settings.mix, time(settings.time)),
+            format!("--fault-time {} --members {}", time(settings.fault_time), self.members),
+            format!("--rate {} --timeout {}", settings.rate, time(settings.timeout)),
+            format!("--seed {} --server {}", self.seed, quoted(&self.server)),
+        ];
+        let flags = settings.server_flag.iter();
+        words.extend(flags.map(|flag| format!("--server-flag={}", quoted(flag))));
+        let old = settings.upgrade_from.iter();
+        words.extend(old.map(|old| format!("--upgrade-from {}", quoted(old))));
+        let switches = [
+            (settings.tls, "--tls"),
+            (settings.serializable, "--serializable"),
+            (settings.judges.no_porcupine, "--no-porcupine"),
+        ];
+        words.extend(switches.iter().filter(|(is_on, _)| *is_on).map(|(_, it)| (*it).to_owned()));
+        words.join(" ")
+    }
+
+    fn allows(&self, workload: Workload) -> anyhow::Result<()> {
+        if matches!(workload, Workload::RequestId | Workload::Backup) {
+            ensure!(self.is_kvd, "it needs kvd as --server");
+        }
+        if workload == Workload::Backup {
+            ensure!(self.settings.upgrade_from.is_none(), "earlier releases write other backups");
+            ensure!(self.kvctl().is_file(), "it needs {}", self.kvctl().display());
+        }
+        Ok(())
+    }
+
+    fn can_cause(&self, fault: Fault) -> anyhow::Result<()> {
+        let needs_others = fault.is_of_network() || fault.costs_data();
+        ensure!(self.members >= 3 || !needs_others, "it needs three members or more");
+        ensure!(!fault.needs_disks() || namespaces::is_real_root(), "it needs root");
+        match fault {
+            Fault::Upgrade if self.settings.upgrade_from.is_none() => {
+                bail!("it needs --upgrade-from")
+            }
+            Fault::DiskSlow => go::slowsync().map(drop).context("it needs Go"),
+            _ if fault.is_of_clock() => clock::ensure_supported(),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The kinds that these words name. `all` leaves out those that are impossible; any other word fails then.
+fn choose<T: ValueEnum + Copy + Ord>(
+    noun: &str,
+    words: &[String],
+    named: fn(&str) -> Option<Vec<T>>,
+    check: impl Fn(T) -> anyhow::Result<()>,
+    notes: &mut Vec<String>,
+) -> anyhow::Result<Vec<T>> {
+    let mut chosen = Vec::new();
+    for word in words {
+        let unknown = || format!("there is no {noun} {word:?}: {}", names(T::value_variants()));
+        for kind in named(word).with_context(unknown)? {
+            let name = names(&[kind]);
+            match check(kind) {
+                Ok(()) => chosen.push(kind),
+                Err(why) if word == "all" => {
+                    notes.push(format!("The {noun} {name} was left out: {why:#}."));
+                }
+                Err(why) => bail!("the {noun} {name} is not possible: {why:#}"),
+            }
+        }
+    }
+    chosen.sort_unstable();
+    chosen.dedup();
+    Ok(chosen)
+}
+
+/// The kinds as the command line names them.
+pub(crate) fn names<T: ValueEnum>(kinds: &[T]) -> String {
+    let values = kinds.iter().filter_map(T::to_possible_value);
+    let names: Vec<String> = values.map(|value| value.get_name().to_owned()).collect();
+    if names.is_empty() { "none".to_owned() } else { names.join(",") }
+}
+
+/// The absolute path of a server, and its version.
+fn identify(program: &Path) -> anyhow::Result<(PathBuf, String)> {
+    let on_path = env::var_os("PATH").filter(|_| program.components().count() == 1);
+    let mut found = on_path.iter().flat_map(env::split_paths).map(|folder| folder.join(program));
+    let path = std::path::absolute(found.find(|path| path.is_file()).unwrap_or(program.into()))?;
+    let output = programs::command(&path).arg("--version").output();
+    let output = output.with_context(|| path.display().to_string())?;
+    let version = String::from_utf8_lossy(&output.stdout);
+    Ok((path, version.lines().take(2).collect::<Vec<_>>().join(", ")))
+}
+
+fn fresh_seed() -> u32 {
+    rand::RngExt::random(&mut rand::make_rng::<rand::rngs::StdRng>())
+}
+
+/// One word for a shell.
+fn quoted(word: impl AsRef<OsStr>) -> String {
+    let word = word.as_ref().to_string_lossy();
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:,".contains(c));
+    if is_plain { word.into_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}

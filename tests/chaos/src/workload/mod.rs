@@ -1,0 +1,151 @@
+//! The clients of a run.
+//!
+//! As in Jepsen's suite for etcd, each client stays with one member, and clients use a key only for a while. So the
+//! history falls into small parts, which a search can judge however long the run is.
+
+mod backup;
+mod keys;
+mod kubernetes;
+mod lease;
+mod lock;
+mod register;
+mod session;
+mod set;
+mod txn;
+mod upkeep;
+mod watch;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use clap::ValueEnum;
+use kvd_client::Options;
+use rand::RngExt as _;
+use tokio::sync::watch::Sender;
+use tokio::task::JoinSet;
+
+use self::keys::Lane;
+pub(crate) use self::session::Session;
+pub(crate) use self::upkeep::compact;
+pub(crate) use self::watch::witness;
+use crate::recorder::Recorder;
+use crate::settings::{Orders, names};
+
+/// Clients of one workload on one member.
+const CLIENTS_PER_MEMBER: usize = 2;
+
+/// What clients do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Workload {
+    Register,
+    Set,
+    Append,
+    Wr,
+    Lock,
+    LockUnfenced,
+    Watch,
+    Lease,
+    RequestId,
+    Kubernetes,
+    Backup,
+}
+
+impl Workload {
+    /// The workloads that a word names. `all` leaves out the lock without fencing, which no store passes.
+    pub(crate) fn named(word: &str) -> Option<Vec<Self>> {
+        let all = Self::value_variants().iter().copied().filter(|it| *it != Self::LockUnfenced);
+        let one = Self::from_str(word, false).ok().map(|workload| vec![workload]);
+        if word == "all" { Some(all.collect()) } else { one }
+    }
+}
+
+/// What all clients share.
+pub(crate) struct Shared {
+    pub(crate) orders: Orders,
+    pub(crate) recorder: Recorder,
+    /// The endpoints of all members, and how to connect.
+    pub(crate) options: Options,
+    /// The directory for the members' data and backups.
+    pub(crate) scratch: PathBuf,
+    /// Whether the clients are to stop.
+    pub(crate) stop: Sender<bool>,
+    /// The source of unique numbers, for values, keys, leases and processes.
+    pub(crate) numbers: AtomicI64,
+    /// Backups that were restored and read.
+    pub(crate) restores: AtomicI64,
+}
+
+impl Shared {
+    /// A number that no other caller gets.
+    fn unique(&self) -> i64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Whether the clients are to stop.
+    pub(crate) fn is_stopped(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    /// Waits for this time; returns false at once if the clients are to stop.
+    pub(crate) async fn rest(&self, time: Duration) -> bool {
+        let mut stop = self.stop.subscribe();
+        tokio::time::timeout(time, stop.wait_for(|stop| *stop)).await.is_err()
+    }
+}
+
+/// Starts all clients. They end after [`Shared::stop`], each with its operation complete.
+pub(crate) fn start(shared: &Arc<Shared>) -> anyhow::Result<JoinSet<()>> {
+    let (orders, mut tasks) = (&shared.orders, JoinSet::new());
+    let mut lanes = Vec::new();
+    for workload in orders.workloads.iter().copied() {
+        let lane = Lane::new(format!("data/{}/", names(&[workload])));
+        for member in 0..orders.members {
+            for _ in 0..CLIENTS_PER_MEMBER {
+                tasks.spawn(work(workload, Session::new(shared, member)?, Arc::clone(&lane)));
+            }
+            let (session, lane) = (Session::new(shared, member)?, Arc::clone(&lane));
+            match workload {
+                Workload::Watch => drop(tasks.spawn(watch::watch(session, lane))),
+                Workload::Kubernetes => drop(tasks.spawn(kubernetes::inform(session, lane))),
+                Workload::Backup if member == 0 => drop(tasks.spawn(backup::restore(session))),
+                _ => {}
+            }
+        }
+        lanes.push(lane);
+    }
+    tasks.spawn(upkeep::keep_small(Session::roaming(shared)?, lanes));
+    Ok(tasks)
+}
+
+async fn work(workload: Workload, mut session: Session, lane: Arc<Lane>) {
+    if workload == Workload::RequestId && !session.use_request_ids().await {
+        return;
+    }
+    while pace(&mut session).await {
+        let (group, session) = (lane.group(&session.shared), &mut session);
+        match workload {
+            Workload::Register | Workload::Watch | Workload::RequestId | Workload::Backup => {
+                register::operate(session, &group).await;
+            }
+            Workload::Set => set::operate(session, &group).await,
+            Workload::Append => txn::operate(session, &group, txn::Kind::Append).await,
+            Workload::Wr => txn::operate(session, &group, txn::Kind::Write).await,
+            Workload::Lock => lock::operate(session, &group, lock::Fencing::On).await,
+            Workload::LockUnfenced => lock::operate(session, &group, lock::Fencing::Off).await,
+            Workload::Lease => lease::operate(session).await,
+            Workload::Kubernetes => kubernetes::operate(session, &group).await,
+        }
+    }
+}
+
+/// Waits for one to three ticks. All clients have the same ticks, so their operations overlap even at a low rate.
+async fn pace(session: &mut Session) -> bool {
+    let orders = &session.shared.orders;
+    let clients = (orders.workloads.len() * orders.members * CLIENTS_PER_MEMBER) as u64;
+    let tick = clients * 1_000_000_000 / u64::from(orders.settings.rate) / 2;
+    let now = session.shared.recorder.with(|it| it.now);
+    let wait = tick * session.random.random_range(1..=3) - now % tick;
+    session.shared.rest(Duration::from_nanos(wait)).await
+}
