@@ -8,6 +8,9 @@ use crate::judge::{Opinion, judge};
 use crate::recorder::string;
 use crate::report::{Check, FaultRow, Page, Series, Verdict};
 
+/// Operations of our workloads that touch no register, set or list.
+const REQUESTS_ONLY: [&str; 5] = ["grant", "attach", "renew", "revoke", "restore"];
+
 /// Everything that is reported.
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -50,13 +53,25 @@ impl Outcome {
     /// Adds the verdicts on the operations of a history.
     pub fn judge(&mut self, history: &Path, porcupine: Option<&Path>) -> anyhow::Result<()> {
         let judgement = judge(history, porcupine)?;
-        if !judgement.ignored.is_empty() {
+        let ignored = |is_own: bool| {
+            let chosen = judgement.ignored.iter();
+            let chosen = chosen.filter(|(name, _)| REQUESTS_ONLY.contains(&&name[..]) == is_own);
             let names: Vec<String> =
-                judgement.ignored.iter().map(|(name, count)| format!("{count} {name}")).collect();
-            let names = names.join(", ");
-            self.notes.push(format!("The search has no model for these operations: {names}."));
+                chosen.map(|(name, count)| format!("{count} :{name}")).collect();
+            (!names.is_empty()).then(|| names.join(", "))
+        };
+        if let Some(names) = ignored(true) {
+            self.notes.push(format!(
+                "Only a run judges leases and restores, by their requests: {names}."
+            ));
         }
-        if judgement.operations == 0 {
+        if let Some(names) = ignored(false) {
+            let text = format!(
+                "there is none for {names}; if these change keys, the other verdicts may be wrong"
+            );
+            self.check("models", Verdict::Undecided, text);
+        }
+        if judgement.kvd_check == Opinion::default() {
             self.notes.push("The history has no operation that the search can judge.".to_owned());
             return Ok(());
         }

@@ -26,8 +26,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// Runs a test, and writes its directory. This process may be replaced by itself in new namespaces.
 pub fn run(settings: Settings) -> anyhow::Result<Outcome> {
     let orders = Orders::new(settings)?;
-    let title = format!("{} under {}", names(&orders.workloads), names(&orders.faults));
-    let mut outcome = Outcome::new(title.replace(',', ", "));
+    let mut outcome = Outcome::new(orders.title());
     // Go may have to download Porcupine, which it cannot do from the new namespaces.
     let porcupine = orders.settings.judges.porcupine(&mut outcome.notes);
     if orders.faults.iter().any(|fault| fault.is_of_network() || fault.needs_disks()) {

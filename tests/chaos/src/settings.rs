@@ -143,6 +143,14 @@ impl Orders {
         Ok(Self { notes, ..orders })
     }
 
+    /// The run in a few words.
+    pub(crate) fn title(&self) -> String {
+        let server = self.server.file_name().unwrap_or_default().display();
+        let (workloads, faults) =
+            (self.settings.workload.join(", "), self.settings.faults.join(", "));
+        format!("{server}: workload {workloads}; faults {faults}")
+    }
+
     /// The program that restores backups.
     pub(crate) fn kvctl(&self) -> PathBuf {
         self.server.with_file_name("kvctl")

@@ -101,16 +101,14 @@ impl<'a> Nemesis<'a> {
             it.now
         });
         for strike in &mut strikes {
-            self.begin(strike).with_context(|| format!("beginning {}", strike.fault.name()))?;
-            self.log("start", strike);
+            self.step("start", strike, Self::begin)?;
             if !self.incidents.faults.contains(&strike.fault) {
                 self.incidents.faults.push(strike.fault);
             }
         }
         self.hold(&strikes);
         for strike in strikes.iter_mut().rev() {
-            self.end(strike).with_context(|| format!("ending {}", strike.fault.name()))?;
-            self.log("stop", strike);
+            self.step("stop", strike, Self::end)?;
             self.shared.recorder.with(|it| {
                 it.series.band(&strike.fault.name(), &strike.detail, begun, it.now);
             });
@@ -234,18 +232,26 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    fn log(&self, verb: &str, strike: &Strike) {
-        let (function, value) =
-            (&format!("{verb}-{}", strike.fault.name()), &string(&strike.detail));
-        let line =
-            Line { kind: "info", process: ":nemesis", function, value, node: None, error: None };
-        let now = self.shared.recorder.with(|it| {
-            // Jepsen logs each step of its nemesis twice: as it begins and as it ends.
-            it.write(&line);
-            it.write(&line);
-            it.now
-        });
-        eprintln!("{:>7.1} s  {function}: {}", now as f64 / 1e9, strike.detail);
+    /// Begins or ends a fault. As in Jepsen, the history has one line before the step and one after it.
+    fn step(
+        &mut self,
+        verb: &str,
+        strike: &mut Strike,
+        step: fn(&mut Self, &mut Strike) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (shared, function) = (self.shared, &format!("{verb}-{}", strike.fault.name()));
+        let log = |value: &str| {
+            let (kind, process) = ("info", ":nemesis");
+            shared.recorder.with(|it| {
+                it.write(&Line { kind, process, function, value, node: None, error: None });
+                it.now
+            })
+        };
+        let begun = log("nil");
+        step(self, strike).with_context(|| function.clone())?;
+        log(&string(&strike.detail));
+        eprintln!("{:>7.1} s  {function}: {}", begun as f64 / 1e9, strike.detail);
+        Ok(())
     }
 
     fn rest(&self, time: Duration) -> bool {

@@ -213,3 +213,26 @@ fn renewed_for_another_time_than_granted() {
     tale.ask_with(KEEP, Reply::LeaseKeepAlive { ttl_seconds: 3 });
     tale.is(Kind::LeaseTime);
 }
+
+#[test]
+fn forgetting_spares_leases_with_keys_and_recent_writes() {
+    let mut tale = leased();
+    tale.checker.forget_before(tale.now + 10 * SECOND);
+    tale.expire(9);
+    tale.is(Kind::LeaseEarly);
+
+    let late_write = |is_forgotten: bool| {
+        let (mut tale, request) = (Tale::new(), put_leased("late", "v7", 0));
+        let op = tale.begin(1, &request);
+        tale.end(op, Outcome::Unknown);
+        tale.checker.forget_before(tale.now + u64::from(is_forgotten));
+        // Resolved operations stay known for a while.
+        for round in 0..400 {
+            tale.ask(2, put_leased("a", &format!("w{round}"), 0));
+        }
+        tale.serve(&request);
+        tale.witness();
+        tale.finish().map(drop).map_err(|violation| violation.kind)
+    };
+    assert_eq!((late_write(false), late_write(true)), (Ok(()), Err(Kind::Phantom)));
+}

@@ -1,0 +1,81 @@
+//! Runs that need neither root nor Go. They give clients much time, because other tests share the machine.
+
+mod support;
+
+use anyhow::{Result, ensure};
+use kvd_kit::programs::{self, kvd};
+
+use crate::support::Run;
+
+#[test]
+fn nothing_acknowledged_is_lost_to_kills_and_pauses() -> Result<()> {
+    let flags = "--workload=register,append,watch,lease,kubernetes --faults=kill,kill-all,pause,compact \
+                 --time=20s --fault-time=1s --no-porcupine";
+    let run = Run::of(&kvd()?, flags)?.ends(0, &["start-kill", "verdict: valid"])?;
+    for member in 0..3 {
+        let log = run.file(&format!("m{member}.log"))?;
+        let is_error = |line: &&str| {
+            ["error", "fatal"].iter().any(|it| line.contains(&format!("\"level\":\"{it}\"")))
+        };
+        let errors: Vec<&str> = log.lines().filter(is_error).collect();
+        ensure!(log.contains("ready to serve") && errors.is_empty(), "m{member}: {errors:#?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn writes_with_request_ids_have_known_outcomes_and_count_once() -> Result<()> {
+    let flags = "--workload=request-id --faults=kill --time=10s --fault-time=500ms --rate=2000 --timeout=12s \
+                 --tls --no-porcupine";
+    let history = Run::of(&kvd()?, flags)?.ends(0, &["(leader)"])?.file("history.edn")?;
+    let unknown = history.lines().find(|line| line.contains(":info") && !line.contains(":nemesis"));
+    ensure!(unknown.is_none(), "{unknown:?}");
+    Ok(())
+}
+
+#[test]
+fn serializable_reads_are_reported_as_stale() -> Result<()> {
+    let flags =
+        "--serializable --faults=kill --time=10s --fault-time=500ms --rate=5000 --no-porcupine";
+    let texts = ["kvd-check, requests: valid", "kvd-check, operations: invalid", "violation: "];
+    let run = Run::of(&kvd()?, flags)?.ends(1, &texts)?;
+    ensure!(run.file("index.html")?.contains("process "), "the page lacks the timeline");
+    Ok(())
+}
+
+#[test]
+fn a_holder_that_pauses_loses_updates_only_without_fencing() -> Result<()> {
+    let run = |workload| {
+        Run::of(&kvd()?, &format!("--workload={workload} --faults=none --time=12s --no-porcupine"))
+    };
+    run("lock-unfenced")?
+        .ends(1, &["kvd-check, requests: valid", "kvd-check, operations: invalid"])?;
+    let fenced = run("lock")?.ends(0, &[])?.file("history.edn")?;
+    ensure!(fenced.contains("comparison failed"), "no write was fenced off");
+    Ok(())
+}
+
+#[test]
+fn a_run_that_cannot_do_what_was_asked_is_not_valid() -> Result<()> {
+    for (flags, code, cause) in [
+        ("--faults=kil", 2, "there is no fault \"kil\""),
+        ("--faults=upgrade", 2, "needs --upgrade-from"),
+        ("--faults=partition --members=2", 2, "three members"),
+        ("--server-flag=--no-such-flag --no-porcupine", 2, "no-such-flag"),
+        ("--time=1s --no-porcupine", 3, "before its first fault"),
+    ] {
+        Run::of(&kvd()?, flags)?.ends(code, &[cause])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn recorded_histories_are_judged() -> Result<()> {
+    for (file, code) in [("valid.edn", 0), ("stale-read.edn", 1), ("missing.edn", 2)] {
+        let mut chaos = programs::command(env!("CARGO_BIN_EXE_kvd-chaos"));
+        let output =
+            chaos.args(["check", "--no-porcupine", &format!("histories/{file}")]).output()?;
+        ensure!(output.status.code() == Some(code), "{file}: {output:?}");
+    }
+    Ok(())
+}
