@@ -151,7 +151,7 @@ impl Cluster {
     /// Reads at a member once.
     pub(crate) fn serves(&self, at: usize) -> anyhow::Result<()> {
         // A new connection, because an old one may wait for TCP's next retransmission.
-        let mut options = self.options.clone().request_timeout(Duration::from_millis(500));
+        let mut options = self.options.clone().request_timeout(ADMIN_TIMEOUT);
         options.endpoints = vec![options.endpoints.swap_remove(at)];
         self.runtime.block_on(Client::lazy(options)?.get("marker"))?;
         Ok(())
