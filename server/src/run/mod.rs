@@ -298,9 +298,10 @@ async fn member(
 ) -> anyhow::Result<()> {
     let starting = async {
         let meters = shared.meters.tls.clone();
-        let peers = ports::bind_peers(&config, &encryption, &meters).await?;
+        let bind = async || ports::bind_peers(&config, &encryption, &meters).await;
         let dialer = ports::dialer(&config, &encryption);
-        let (identified, world, live) = open_world(&config, dialer.clone(), shared).await?;
+        let (identified, world, live, peers) =
+            open_world(&config, dialer.clone(), shared, bind).await?;
         let Ids { cluster_id, member_id, members: mut founders } = identified.ids.clone();
         let adopted = Adopted::read(&world.markers)?;
         let in_state = live.state.membership().1.nodes.clone();

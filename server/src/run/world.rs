@@ -21,6 +21,7 @@ use kvd_member::limits::{
 use kvd_member::stores::LiveState;
 use kvd_member::stores::sled::SledStores;
 use kvd_member::threads::Threads;
+use kvd_net::listen::Port;
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::datadir::{DataDir, DataDirError};
 use kvd_storage::fs::{Disk, RealDisk};
@@ -56,12 +57,15 @@ pub(super) struct Shared {
     pub(super) shutdown: Shutdown,
 }
 
-/// Opens everything that a member needs: its ids, its environment and its state.
+/// Opens everything that a member needs: its ids, its environment, its state, and the ports for other members.
 pub(super) async fn open_world(
     config: &Config,
     dialer: Dialer,
     shared: Shared,
-) -> anyhow::Result<(Identified, World, LiveState)> {
+    bind_peers: impl AsyncFn() -> anyhow::Result<Vec<Port>>,
+) -> anyhow::Result<(Identified, World, LiveState, Vec<Port>)> {
+    // A port in use is reported before anything is changed.
+    drop(bind_peers().await?);
     let Shared { meters, traces, clients, fatal, shutdown } = shared;
     if let Some(earlier) = data_of_earlier_image(config) {
         let earlier = earlier.display();
@@ -93,6 +97,9 @@ pub(super) async fn open_world(
         incarnation,
     )
     .await?;
+    // Not earlier: to settle its ids, a member may ask all members, itself included. Ports that accept these calls and
+    // do not respond yet would keep members that start together waiting for each other.
+    let peers = bind_peers().await?;
     let markers = data_dir.markers();
     let wal = data_dir.wal().to_owned();
     let wal_disk = config.wal_dir.is_some().then(|| Arc::new(RealDisk::new(&wal)) as Arc<dyn Disk>);
@@ -132,7 +139,7 @@ pub(super) async fn open_world(
         fatal,
         shutdown,
     };
-    Ok((identified, world, live))
+    Ok((identified, world, live, peers))
 }
 
 /// The data that a container with a default or relative `--data-dir` would leave behind. The images of earlier releases
