@@ -1,12 +1,11 @@
 //! Builds the programs in Go that a run may need, from the source tree in which this program was built.
 
-use std::env;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use kvd_kit::programs::workspace;
+use kvd_kit::programs::{tools, workspace};
 
 /// The checker that we did not write.
 pub fn porcupine() -> anyhow::Result<PathBuf> {
@@ -21,9 +20,11 @@ pub(crate) fn slowsync() -> anyhow::Result<PathBuf> {
 fn build(package: &str, name: &str) -> anyhow::Result<PathBuf> {
     let source = workspace().join(package);
     ensure!(source.is_dir(), "{} is missing", source.display());
-    let program = env::current_exe()?.with_file_name(format!("kvd-chaos-{name}"));
+    let cache = tools().join("chaos");
+    fs::create_dir_all(&cache).with_context(|| format!("creating {}", cache.display()))?;
+    let program = cache.join(name);
     // Other runs may execute the program meanwhile, so it is replaced by a rename.
-    let folder = tempfile::tempdir_in(program.parent().context("a program is in a directory")?)?;
+    let folder = tempfile::tempdir_in(cache)?;
     let new = folder.path().join(name);
     let mut go = Command::new("go");
     go.args(["build", "-buildvcs=false", "-o"]).arg(&new).current_dir(source);

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Parser;
 use kvd_chaos::outcome::Outcome;
 use kvd_chaos::report::Verdict;
@@ -51,6 +51,9 @@ fn execute(command: Command) -> anyhow::Result<Outcome> {
     match command {
         Command::Run(settings) => run(*settings),
         Command::Check { history, html, judges } => {
+            let place = |path: &PathBuf| path.canonicalize().ok();
+            let is_history = |html| place(html).is_some() && place(html) == place(&history);
+            ensure!(!html.as_ref().is_some_and(is_history), "--html would overwrite the history");
             let mut outcome = Outcome::new(history.display().to_string());
             let porcupine = judges.porcupine(&mut outcome.notes);
             outcome.judge(&history, porcupine.as_deref())?;

@@ -61,18 +61,15 @@ impl Outcome {
             (!names.is_empty()).then(|| names.join(", "))
         };
         if let Some(names) = ignored(true) {
-            self.notes.push(format!(
-                "Only a run judges leases and restores, by their requests: {names}."
-            ));
+            self.notes.push(format!("The searches skip leases and restores: {names}."));
         }
         if let Some(names) = ignored(false) {
-            let text = format!(
-                "there is none for {names}; if these change keys, the other verdicts may be wrong"
-            );
-            self.check("models", Verdict::Undecided, text);
+            // These operations may change keys, so any verdict on the others could be wrong.
+            self.check("models", Verdict::Undecided, format!("there is none for {names}"));
+            return Ok(());
         }
-        if judgement.kvd_check == Opinion::default() {
-            self.notes.push("The history has no operation that the search can judge.".to_owned());
+        if judgement.observations == 0 {
+            self.notes.push("The searches have nothing to judge: no read succeeded.".to_owned());
             return Ok(());
         }
         self.opinion("kvd-check, operations", judgement.kvd_check);

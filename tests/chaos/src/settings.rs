@@ -2,6 +2,7 @@
 
 use std::env;
 use std::ffi::OsStr;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -201,6 +202,10 @@ impl Orders {
                 bail!("it needs --upgrade-from")
             }
             Fault::DiskSlow => go::slowsync().map(drop).context("it needs Go"),
+            _ if fault.is_of_network() => {
+                let opened = File::options().read(true).write(true).open("/dev/net/tun");
+                opened.map(drop).context("it needs access to /dev/net/tun")
+            }
             _ if fault.is_of_clock() => clock::ensure_supported(),
             _ => Ok(()),
         }
@@ -246,10 +251,23 @@ fn identify(program: &Path) -> anyhow::Result<(PathBuf, String)> {
     let on_path = env::var_os("PATH").filter(|_| program.components().count() == 1);
     let mut found = on_path.iter().flat_map(env::split_paths).map(|folder| folder.join(program));
     let path = std::path::absolute(found.find(|path| path.is_file()).unwrap_or(program.into()))?;
-    let output = programs::command(&path).arg("--version").output();
-    let output = output.with_context(|| path.display().to_string())?;
-    let version = String::from_utf8_lossy(&output.stdout);
+    ensure!(path.is_file(), "{} is no file", path.display());
+    let version = ask(&path, "--version")?;
     Ok((path, version.lines().take(2).collect::<Vec<_>>().join(", ")))
+}
+
+/// What a server prints for a flag such as `--help`.
+pub(crate) fn ask(program: &Path, flag: &str) -> anyhow::Result<String> {
+    let mut command = programs::command("timeout");
+    let output = command.args(["--signal=KILL", "10"]).arg(program).arg(flag).output()?;
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(
+        output.status.success(),
+        "`{} {flag}` failed, or took 10 s: {}",
+        program.display(),
+        printed.trim()
+    );
+    Ok(printed)
 }
 
 fn fresh_seed() -> u32 {

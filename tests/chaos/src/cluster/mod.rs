@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use crate::fault::Fault;
 use crate::go;
 use crate::network::Network;
-use crate::settings::Orders;
+use crate::settings::{Orders, ask};
 use crate::workload::Workload;
 
 /// The size of a member's own file system. Its image takes only the space that is written.
@@ -103,6 +103,10 @@ impl Cluster {
         let members = start_cluster(plans)?.into_iter().zip(disks);
         cluster.seats = members.map(|(member, disk)| Seat { member, disk }).collect();
         (0..orders.members).try_for_each(|at| cluster.wait_serving(at, RECOVERY_TIME))?;
+        // A server that does not sync would otherwise forget its cluster at the first power cut, and show no lost write.
+        for disk in cluster.seats.iter().filter_map(|seat| seat.disk.as_ref()) {
+            rustix::fs::syncfs(fs::File::open(disk.path())?)?;
+        }
         Ok(cluster)
     }
 
@@ -191,9 +195,7 @@ fn flags(orders: &Orders, scratch: &Path) -> Vec<String> {
     // With a short log, members catch up by entries, from a checkpoint and by snapshot.
     let mut flags = vec!["--snapshot-count=500".to_owned()];
     let has_catch_up_flag = |program: &Path| {
-        let help = programs::command(program).arg("--help").output();
-        let help = help.map(|help| [help.stdout, help.stderr].concat()).unwrap_or_default();
-        String::from_utf8_lossy(&help).contains("--snapshot-catchup-entries")
+        ask(program, "--help").is_ok_and(|help| help.contains("--snapshot-catchup-entries"))
     };
     if orders.settings.upgrade_from.iter().chain([&orders.server]).all(|it| has_catch_up_flag(it)) {
         flags.push("--snapshot-catchup-entries=200".to_owned());

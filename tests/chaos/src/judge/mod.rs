@@ -40,6 +40,8 @@ const CHANGED: &str = "the file changed between two passes; it must be a complet
 pub struct Judgement {
     /// Operations that have a model, including failed ones. If there are none, nothing was checked.
     pub operations: u64,
+    /// Operations that succeeded and depend on the state. Any store explains a history without these.
+    pub observations: u64,
     /// Operations without a model, by `:f`. After 32 names, further names count as `(other)`.
     pub ignored: BTreeMap<String, u64>,
     /// The verdicts of the search of `kvd-check`.
@@ -120,6 +122,7 @@ fn judge_part(
     judgement: &mut Judgement,
 ) -> Result<()> {
     operations.sort_by_key(|operation| operation.begun.position);
+    judgement.observations += operations.iter().filter(|it| it.observes()).count() as u64;
     let part = Part::new(&operations)?;
     // The request goes out first, so that both checkers work at the same time.
     if let Some(porcupine) = &mut porcupine {

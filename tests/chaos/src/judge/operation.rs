@@ -53,6 +53,14 @@ pub(super) enum Verb {
     Append(Value),
 }
 
+impl Operation {
+    /// Whether it succeeded and tells something about the state.
+    pub(super) fn observes(&self) -> bool {
+        let reads = |access: &Access| matches!(access.verb, Verb::Read(_) | Verb::Cas(..));
+        self.ended.is_some() && self.accesses.iter().any(reads)
+    }
+}
+
 impl Function {
     pub(super) fn named(name: &str) -> Option<Self> {
         match name {

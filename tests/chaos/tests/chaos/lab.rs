@@ -20,7 +20,7 @@ fn a_minute_of_all_workloads_and_mixed_faults_is_valid() -> Result<()> {
 #[test]
 fn a_server_that_does_not_sync_loses_writes() -> Result<()> {
     ensure_root()?;
-    let flags = "--workload=set --faults=power-cut --time=30s --fault-time=2s --members=1";
+    let flags = "--workload=set --faults=power-cut --time=30s --fault-time=2s";
     let etcd = Etcd::V3_7.program("etcd")?;
     let unsafe_flags = format!("{flags} --server-flag=--unsafe-no-fsync");
     Run::of(&etcd, &unsafe_flags)?.ends(1, &["kvd-check, requests: invalid"])?;

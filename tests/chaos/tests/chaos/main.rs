@@ -79,3 +79,23 @@ fn recorded_histories_are_judged() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_history_that_proves_nothing_is_undecided() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("history.edn");
+    let done = |function: &str, value: &str| {
+        let line = |kind| format!("{{:process 0 :type :{kind} :f :{function} :value {value}}}\n");
+        line("invoke") + &line("ok")
+    };
+    let unknown_function = done("write", "1") + &done("delete", "nil") + &done("read", "nil");
+    for history in [String::new(), done("add", "1"), unknown_function] {
+        std::fs::write(&file, &history)?;
+        let mut chaos = programs::command(env!("CARGO_BIN_EXE_kvd-chaos"));
+        chaos.args(["check", "--no-porcupine"]).arg(&file);
+        ensure!(chaos.output()?.status.code() == Some(3), "{history}");
+        ensure!(chaos.arg("--html").arg(&file).output()?.status.code() == Some(2));
+        ensure!(std::fs::read_to_string(&file)? == history, "the history was overwritten");
+    }
+    Ok(())
+}
