@@ -32,3 +32,4 @@ pub mod settings;
 mod tally;
 pub mod wire;
 mod workload;
+mod workload_kind;

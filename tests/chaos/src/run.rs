@@ -17,7 +17,8 @@ use crate::outcome::Outcome;
 use crate::recorder::Recorder;
 use crate::report::Verdict;
 use crate::settings::{Orders, Settings, names};
-use crate::workload::{self, Session, Shared, Workload};
+use crate::workload::{self, Session, Shared};
+use crate::workload_kind::Workload;
 use crate::{convert, describe, namespaces};
 
 /// Time between two lines of progress.

@@ -12,7 +12,7 @@ use humantime::{format_duration, parse_duration};
 use kvd_kit::programs;
 
 use crate::fault::Fault;
-use crate::workload::Workload;
+use crate::workload_kind::Workload;
 use crate::{clock, go, namespaces};
 
 /// The longest fault. The checker waits [five times as long](crate::recorder) for a write of unknown outcome.

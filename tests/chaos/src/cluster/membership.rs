@@ -1,6 +1,8 @@
 //! Removes and adds members, as an operator does with etcd's API. Each step can be repeated, because its outcome may be
 //! unknown.
 
+use std::path::Path;
+
 use anyhow::Context as _;
 use kvd_client::Client;
 use kvd_proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
@@ -17,12 +19,17 @@ impl Cluster {
     }
 
     /// Replaces a member by a new one without data, and waits until that serves.
-    pub(crate) fn replace(&mut self, at: usize) -> anyhow::Result<()> {
+    ///
+    /// The new member runs `program`, also in place of an older release: once the last older member has left, a cluster
+    /// may write entries that an older release cannot read.
+    pub(crate) fn replace(&mut self, at: usize, program: &Path) -> anyhow::Result<()> {
         self.seats[at].member.kill()?;
         self.retry(RECOVERY_TIME, || self.remove(at)).with_context(|| format!("removing m{at}"))?;
         self.retry(RECOVERY_TIME, || self.add(at)).with_context(|| format!("adding m{at}"))?;
         self.wipe(at)?;
+        let command = self.command(at, program);
         let member = &mut self.seats[at].member;
+        member.set_program(command);
         member.arguments_mut().retain(|flag| !flag.starts_with("--initial-cluster-state="));
         member.arguments_mut().push("--initial-cluster-state=existing".to_owned());
         // A new member ends if it asks one that has not applied the addition yet.

@@ -20,7 +20,7 @@ use crate::fault::Fault;
 use crate::go;
 use crate::network::Network;
 use crate::settings::{Orders, ask};
-use crate::workload::Workload;
+use crate::workload_kind::Workload;
 
 /// The size of a member's own file system. Its image takes only the space that is written.
 const DISK_BYTES: u64 = 2 << 30;

@@ -190,7 +190,7 @@ impl<'a> Nemesis<'a> {
         match lost.map(|strike| (strike.fault, strike.order[0])) {
             Some((Fault::Members, at)) => {
                 self.is_damaged &= at != DAMAGED;
-                self.cluster.replace(at)
+                self.cluster.replace(at, &self.shared.orders.server)
             }
             Some((_, at)) => {
                 self.is_damaged = true;
@@ -222,7 +222,7 @@ impl<'a> Nemesis<'a> {
         let Err(why) = self.cluster.wait_serving(at, REPAIR_TIME) else { return Ok(()) };
         self.note(format!("The damaged member was replaced, because {why:#}"));
         self.is_damaged = false;
-        self.cluster.replace(at)
+        self.cluster.replace(at, &self.shared.orders.server)
     }
 
     fn note(&mut self, text: String) {

@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use clap::ValueEnum;
 use kvd_client::Options;
 use rand::RngExt as _;
 use tokio::sync::watch::Sender;
@@ -32,34 +31,10 @@ pub(crate) use self::upkeep::compact;
 pub(crate) use self::watch::witness;
 use crate::recorder::Recorder;
 use crate::settings::{Orders, names};
+use crate::workload_kind::Workload;
 
 /// Clients of one workload on one member.
 const CLIENTS_PER_MEMBER: usize = 2;
-
-/// What clients do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(crate) enum Workload {
-    Register,
-    Set,
-    Append,
-    Wr,
-    Lock,
-    LockUnfenced,
-    Watch,
-    Lease,
-    RequestId,
-    Kubernetes,
-    Backup,
-}
-
-impl Workload {
-    /// The workloads that a word names. `all` leaves out the lock without fencing, which no store passes.
-    pub(crate) fn named(word: &str) -> Option<Vec<Self>> {
-        let all = Self::value_variants().iter().copied().filter(|it| *it != Self::LockUnfenced);
-        let one = Self::from_str(word, false).ok().map(|workload| vec![workload]);
-        if word == "all" { Some(all.collect()) } else { one }
-    }
-}
 
 /// What all clients share.
 pub(crate) struct Shared {
