@@ -58,6 +58,7 @@ pub use codec::Codec;
 pub use tonic_prost::{ProstCodec, ProstDecoder};
 
 pub use grpc::health::v1 as health;
+pub use kvd::insight::v1 as insight;
 pub use kvd::members::v1 as members;
 pub use kvd::peer::v1 as peer;
 pub use kvd::quota::v1 as quota;
@@ -78,6 +79,12 @@ mod kvd {
     wire! {
         /// Request ids of clients, so that a repeated request is applied once (`kvd/session.proto`).
         v1 = "kvd.v1"
+    }
+    pub(crate) mod insight {
+        wire! {
+            /// Accounting, and what the console shows (`kvd/insight.proto`).
+            v1 = "kvd.insight.v1"
+        }
     }
     pub(crate) mod members {
         wire! {

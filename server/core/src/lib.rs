@@ -27,6 +27,7 @@
 
 mod admission;
 pub mod auth;
+pub mod browse;
 pub mod checkpoint;
 pub mod codec;
 pub mod command;

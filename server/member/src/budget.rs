@@ -11,6 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_core::limits::{ANSWER_BYTES_AHEAD, TXN_WORK_MAX};
 use kvd_net::{Client, Connection};
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use tokio::time::{Instant, timeout};
 
 use crate::error::Unavailable;
@@ -71,7 +73,7 @@ impl Budgets {
             received: by_size(RECEIVED_BYTES),
             decoded: by_size(DECODED_BYTES),
             answers: by_size(answer_bytes_max.saturating_mul(2)),
-            applying: single(BRIEF_WORK, TXN_WORK_MAX),
+            applying: Budget { step: Step::Turn, ..single(BRIEF_WORK, TXN_WORK_MAX) },
             committed: single(UNCOUNTED_BYTES, answer_bytes_max.saturating_mul(2)),
             events: single(WATCH_STREAM_BYTES_MIN as u64, WATCH_BYTES_MAX as u64),
             unsealed: Trickle::new(),
@@ -122,12 +124,14 @@ impl Budgets {
     /// Runs a step that keeps this thread busy for milliseconds, such as unpacking a large message. Such steps take
     /// turns, and other requests run between them. A step must not wait for a client.
     pub async fn long_step<T>(&self, step: impl Future<Output = T>) -> T {
+        let turn = tally::during(Step::Turn);
         let mut stepped = self.stepped.lock().await;
         if *stepped > STEPS_WITHOUT_PAUSE {
             // To yield is not enough: the HTTP library polls a body again at once.
             tokio::time::sleep(*stepped / 4).await;
             *stepped = Duration::ZERO;
         }
+        drop(turn);
         let begun = Instant::now();
         let result = step.await;
         *stepped += begun.elapsed();
@@ -143,6 +147,8 @@ pub struct Budget {
     uncounted_bytes: u64,
     /// By the size of their shares; the last one takes every size.
     pools: Arc<[Arc<Pool>]>,
+    /// The step of a request that waits for a share.
+    step: Step,
 }
 
 #[derive(Debug)]
@@ -177,7 +183,7 @@ impl Budget {
             let free = Semaphore::new(bytes);
             Arc::new(Pool { share_bytes_max, bytes, free, waits: Mutex::default() })
         });
-        Self { patience, uncounted_bytes, pools: pools.collect() }
+        Self { patience, uncounted_bytes, pools: pools.collect(), step: Step::Memory }
     }
 
     /// A share, if it is free now and no request waits for one. Otherwise it ends the connections of stalled clients.
@@ -205,6 +211,7 @@ impl Budget {
 
     async fn wait(&self, flow: Flow, bytes: u64) -> Result<Share, Unavailable> {
         let Some((pool, bytes)) = self.pool(bytes) else { return Ok(Share::default()) };
+        let _step = tally::during(self.step);
         let deadline = Instant::now() + self.patience;
         let mut permit = std::pin::pin!(pool.free.acquire(Demand { flow, cost: bytes }, bytes));
         while Instant::now() < deadline {

@@ -34,6 +34,12 @@ pub enum User {
 }
 
 impl User {
+    /// The user's name; empty if there is none.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.actor().map_or("", |actor| &actor.user)
+    }
+
     /// The user as the log knows it; `None` for the process itself, which needs no rights.
     pub(crate) fn actor(&self) -> Option<&Actor> {
         match self {

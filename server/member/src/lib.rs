@@ -7,7 +7,7 @@
 //!   node                         assembles it, and is its handle
 //!   tasks, peer_side             background work; the calls of other members
 //!   request                      the calls of clients
-//!   leases, watch
+//!   leases, watch, inquiry
 //!   quorum                       proposals, read indexes, changes of the membership
 //!   handover                     which member should lead
 //!   raft                         consensus
@@ -30,6 +30,7 @@ pub mod fence;
 mod handles;
 pub mod handover;
 pub mod health;
+pub mod inquiry;
 pub mod leases;
 pub mod lifecycle;
 pub mod limits;

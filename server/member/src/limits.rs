@@ -138,11 +138,14 @@ pub const APPLY_GAP_MAX: u64 = 5000;
 /// take gigabytes of memory.
 pub const PROPOSAL_BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
 
-/// The cost of a request apart from its bytes and keys. A small put takes as long as so many bytes of a large one.
-pub(crate) const CALL_COST: u64 = 2 << 10;
+/// How long another member may take to report its accounts or its state.
+pub(crate) const INQUIRY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The cost of each key that a write visits.
-pub(crate) const KEY_COST: u64 = 128;
+/// The number of leaders that a member remembers.
+pub const LEADERS_REMEMBERED: usize = 64;
+
+// Fair queueing and accounting use the same measure.
+pub(crate) use kvd_telemetry::ledger::{CALL_COST, KEY_COST};
 
 /// The cost of the writes that may be in flight whatever their latency. With less, their batches would be too small.
 pub(crate) const WRITE_WINDOW_MIN: u64 = 64 * CALL_COST;

@@ -13,6 +13,7 @@ use kvd_member::Caller;
 use prost::Message;
 use tonic::Status;
 
+use super::account::Account;
 use super::limits::SMALL_MESSAGE_BYTES;
 use super::methods::Method;
 use super::observe::Received;
@@ -28,6 +29,8 @@ pub(crate) struct Call {
     pub(crate) requests: Incoming<Received>,
     /// The memory of a lasting call.
     pub(crate) claim: Option<Arc<Claim>>,
+    /// Charges a lasting call. The service of a stream of requests must charge each of them.
+    pub(crate) account: Option<Arc<Account>>,
 }
 
 /// The messages of a stream of requests. Each keeps its share of the budget until the service drops it.

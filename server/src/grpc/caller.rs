@@ -6,6 +6,7 @@ use http::HeaderMap;
 use kvd_member::{Caller, User, audit};
 use tonic::{Request, Status};
 
+use super::account::Account;
 use super::{request_id, status};
 use crate::credentials::{Credentials, Proof, Unidentified};
 
@@ -14,6 +15,8 @@ use crate::credentials::{Credentials, Proof, Unidentified};
 pub(crate) struct StreamCaller {
     /// The caller without a user.
     pub(crate) anonymous: Caller,
+    /// Charges the user that was identified last.
+    pub(crate) account: Arc<Account>,
     credentials: Arc<Credentials>,
     proof: Proof,
 }
@@ -23,11 +26,12 @@ impl StreamCaller {
     pub(crate) fn new(
         credentials: Arc<Credentials>,
         anonymous: Caller,
+        account: Arc<Account>,
         headers: &HeaderMap,
     ) -> Result<Self, Status> {
         let proof = credentials.proof(headers, anonymous.client.as_deref());
         let proof = proof.map_err(|reason| refused(&anonymous, reason))?;
-        Ok(Self { anonymous, credentials, proof })
+        Ok(Self { anonymous, account, credentials, proof })
     }
 
     /// The same for a stream of a generated service.
@@ -35,13 +39,17 @@ impl StreamCaller {
         let credentials = request.extensions().get::<Arc<Credentials>>().cloned();
         let credentials =
             credentials.ok_or_else(|| Status::internal("kvd: a stream without credentials"))?;
-        Self::new(credentials, of(request)?, request.metadata().as_ref())
+        let account = request.extensions().get::<Arc<Account>>().cloned();
+        let account =
+            account.ok_or_else(|| Status::internal("kvd: a stream without an account"))?;
+        Self::new(credentials, of(request)?, account, request.metadata().as_ref())
     }
 
     /// The caller of the next request.
     pub(crate) async fn next(&self) -> Result<Caller, Status> {
         let user = self.credentials.identify(&self.proof).await;
         let user = user.map_err(|reason| refused(&self.anonymous, reason))?;
+        self.account.identified(&user);
         let mut caller = self.anonymous.clone();
         caller.user = user;
         Ok(caller)

@@ -36,10 +36,10 @@ fn given(headers: &HeaderMap) -> Option<Duration> {
     Some(Duration::from_nanos(number.saturating_mul(nanoseconds_each)))
 }
 
-/// Waits for the headers of an answer until the deadline. The future is borrowed, because it is too large to move.
+/// Waits for the headers of an answer until the deadline. The future is moved, so it should only borrow the call's.
 pub(super) async fn within(
     deadline: Option<Instant>,
-    answer: Pin<&mut impl Future<Output = Response>>,
+    answer: impl Future<Output = Response>,
 ) -> Response {
     let Some(deadline) = deadline else {
         return answer.await;

@@ -21,18 +21,21 @@ use super::messages::prefix;
 use super::methods::Flag;
 use super::status;
 
-/// Answers a call. The service finds its caller and its claim in the extensions of the request.
+/// Answers a call. The service finds its caller, its claim and its account in the extensions of the request.
 pub(crate) async fn answer(
     services: &Router,
     budgets: &Budgets,
     call: Call,
 ) -> Result<Response, Status> {
-    let Call { method, caller, mut head, requests, claim } = call;
+    let Call { method, caller, mut head, requests, claim, account } = call;
     let client = caller.client.clone();
     head.headers.remove("grpc-encoding");
     head.extensions.insert(caller);
     if let Some(claim) = &claim {
         head.extensions.insert(Arc::clone(claim));
+    }
+    if let Some(account) = account {
+        head.extensions.insert(account);
     }
     let (body, _share) = match claim {
         Some(claim) if method.has_many_requests() => {

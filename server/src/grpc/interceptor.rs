@@ -1,6 +1,7 @@
 //! Steps before and after the handler of every gRPC call: unknown methods, checks of the metadata, the caller's
-//! deadline, the end of calls on a sick member, and metrics.
+//! deadline, the end of calls on a sick member, metrics and accounting.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -11,13 +12,16 @@ use http::{HeaderMap, StatusCode, header};
 use kvd_core::auth::Need;
 use kvd_member::node::Node;
 use kvd_member::request::Needs;
-use kvd_member::{Caller, audit};
+use kvd_member::{Caller, User, audit};
 use kvd_net::Client;
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use kvd_telemetry::metrics::{MethodFigures, Metrics};
 use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use super::account::{Bill, charge_stray};
 use super::call::Call;
 use super::limits::{GRPC_OVERHEAD_BYTES, LASTING_CALL_BYTES, txn_parts_max};
 use super::methods::{self, Flag, METHODS, Method, Right, Unknown};
@@ -56,12 +60,17 @@ impl Interceptor {
         request: Request,
         service: impl FnOnce(Call) -> F,
     ) -> Response {
+        let client = request.extensions().get::<Arc<Client>>().cloned();
+        let stray = |response| {
+            charge_stray(self.metrics.accounts(), client.as_deref());
+            response
+        };
         if let Some(response) = malformed(&request) {
-            return response;
+            return stray(response);
         }
         let place = match methods::find(request.uri().path()) {
             Ok(place) => place,
-            Err(unknown) => return refusal(unknown_text(unknown)),
+            Err(unknown) => return stray(refusal(unknown_text(unknown))),
         };
         let method = &METHODS[place];
         let figures = Arc::clone(&self.methods[place]);
@@ -70,8 +79,6 @@ impl Interceptor {
         let version = request.headers().get("client-api-version");
         self.metrics.calls().requested(&method.id, version.and_then(|it| it.to_str().ok()));
         let span = self.node.traces().call(&method.id, request.headers());
-        let client = request.extensions().get::<Arc<Client>>().cloned();
-        let entered = self.enter(method, request.headers(), client, span.as_ref()).await;
         let metrics = Arc::clone(&self.metrics);
         let mut observation = Observation {
             method,
@@ -81,8 +88,15 @@ impl Interceptor {
             span,
             claim: None,
             code: Code::Cancelled,
+            bill: Bill::new(begun, client.clone()),
         };
-        let call = match entered.and_then(|caller| self.call(caller, request, &observation)) {
+        let entered = {
+            let (span, Bill { tally, user, .. }) =
+                (observation.span.as_ref(), &mut observation.bill);
+            let mut entered = pin!(self.enter(method, request.headers(), client, span, user));
+            poll_fn(|context| tally.poll(entered.as_mut(), context)).await
+        };
+        let call = match entered.and_then(|caller| self.call(caller, request, &mut observation)) {
             Ok(call) => call,
             Err(refused) => return observation.until_end_of(refusal(refused)),
         };
@@ -91,8 +105,8 @@ impl Interceptor {
         let answer = pin!(service(call).map(|answer| answer.unwrap_or_else(refusal)));
         let response = tokio::select! {
             biased;
-            response = deadline::within(until, answer) => response,
-            cause = self.node.door().gives_up(), if !method.reports_health() => refusal(status::given_up(cause)),
+            response = deadline::within(until, observation.bill.follow(answer)) => response,
+            cause = self.node.door().gives_up(), if method.ends_when_sick() => refusal(status::given_up(cause)),
         };
         observation.until_end_of(match until.filter(|_| !method.is_unary()) {
             Some(deadline) => deadline::end_at(deadline, response),
@@ -100,27 +114,33 @@ impl Interceptor {
         })
     }
 
-    /// Checks a call and returns its caller. An error means that the call does not reach its service.
+    /// Checks a call and returns its caller. An error means that the call does not reach its service; `identified`
+    /// has its user even then.
     async fn enter(
         &self,
         method: &Method,
         headers: &HeaderMap,
         client: Option<Arc<Client>>,
         span: Option<&Span>,
+        identified: &mut User,
     ) -> Result<Caller, Status> {
         if let Some(version) = headers.get("client-api-version")
             && std::str::from_utf8(version.as_bytes()).is_err()
         {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         }
+        let admission = tally::during(Step::Admission);
         let entered = self.node.door().enter(needs(method, headers), method.id.name, client).await;
+        drop(admission);
         let mut caller = entered.map_err(status::not_admitted)?;
         caller.trace = span.map(Span::trace);
         caller.deadline = deadline::of(headers);
         if method.right != Right::Nothing && !method.has_many_requests() {
+            let _step = tally::during(Step::Login);
             let user = caller::identify(&self.credentials, &caller, headers).await;
             caller.user =
                 if method.has_plain_errors() { user.map_err(status::plain) } else { user }?;
+            identified.clone_from(&caller.user);
         }
         let need = match method.right {
             Right::User => Need::User,
@@ -140,7 +160,7 @@ impl Interceptor {
         &self,
         caller: Caller,
         request: Request,
-        observation: &Observation,
+        observation: &mut Observation,
     ) -> Result<Call, Status> {
         let method = observation.method;
         let (head, body) = request.into_parts();
@@ -153,7 +173,8 @@ impl Interceptor {
         };
         let body = observation.received(body);
         let requests = Incoming::new(intake, &caller, &head.headers, body)?;
-        Ok(Call { method, caller, head, requests, claim })
+        let account = method.is_lasting().then(|| observation.bill.open_account(&self.metrics));
+        Ok(Call { method, caller, head, requests, claim, account })
     }
 
     /// Counts the memory of a lasting call. Its service can count more.

@@ -2,7 +2,7 @@
 
 use kvd_telemetry::metrics::GrpcMethod;
 
-use self::Flag::{Audited, Lists, OnLearners, OnSick, Transaction, Waits};
+use self::Flag::{Audited, Lists, OnLearners, OnSick, Reports, Transaction, Unbilled, Waits};
 
 /// A row of [`METHODS`].
 #[derive(Debug)]
@@ -28,6 +28,10 @@ pub(super) enum Flag {
     Lists,
     /// Its request is a transaction, whose parts take memory when they are decoded.
     Transaction,
+    /// It reports on the members without reading keys, so it is answered in any state of this one.
+    Reports,
+    /// It is charged to its client only if it is refused. Those who watch the cluster repeat it all the time.
+    Unbilled,
 }
 
 /// Why a path names no method.
@@ -74,7 +78,22 @@ impl Method {
 
     /// Whether its service reports the member's health, and so answers in any state of the member.
     pub(super) fn reports_health(&self) -> bool {
-        matches!(self.id.service, MAINTENANCE | HEALTH)
+        matches!(self.id.service, MAINTENANCE | HEALTH) || self.has(Reports)
+    }
+
+    /// Whether a call ends when the member falls sick. Operators look at a sick member, too.
+    pub(super) fn ends_when_sick(&self) -> bool {
+        !self.reports_health() && !self.is_insight()
+    }
+
+    /// Whether it looks at the cluster for an operator. Load waits a second for a dead member, and is not slow then.
+    pub(super) fn is_insight(&self) -> bool {
+        self.id.service == INSIGHT
+    }
+
+    /// Whether a call has a latency, and may be among the slowest requests.
+    pub(super) fn is_timed(&self) -> bool {
+        !self.is_lasting() && !self.is_insight()
     }
 
     /// Whether a sick member refuses it without looking at its request.
@@ -112,6 +131,7 @@ const ELECTION: &str = "v3electionpb.Election";
 const SESSIONS: &str = "kvd.v1.Sessions";
 const MEMBERS: &str = "kvd.members.v1.Members";
 const QUOTAS: &str = "kvd.quota.v1.Quotas";
+const INSIGHT: &str = "kvd.insight.v1.Insight";
 const HEALTH: &str = "grpc.health.v1.Health";
 
 const UNARY: &str = "unary";
@@ -187,6 +207,14 @@ pub(super) const METHODS: &[Method] = &[
     method(QUOTAS, "QuotaSet", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaRemove", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaList", UNARY, Right::Root, &[Lists]),
+    method(INSIGHT, "About", UNARY, Right::User, &[OnLearners, Lists, Unbilled]),
+    method(INSIGHT, "Survey", UNARY, Right::User, &[OnLearners, Lists, Reports, Unbilled]),
+    // Not counted against the budget, because it names the client that has used it up.
+    method(INSIGHT, "Load", UNARY, Right::Root, &[OnLearners, Reports, Unbilled]),
+    method(INSIGHT, "Sizes", UNARY, Right::Root, &[OnLearners, Lists]),
+    method(INSIGHT, "Children", UNARY, Right::ByContent, &[OnLearners, Lists]),
+    method(INSIGHT, "Changes", UNARY, Right::ByContent, &[OnLearners, Lists]),
+    method(INSIGHT, "Leases", UNARY, Right::User, &[OnLearners, Lists]),
     method(HEALTH, "Check", UNARY, Right::Nothing, &[OnLearners]),
     method(HEALTH, "Watch", SERVER_STREAM, Right::Nothing, &[OnLearners]),
 ];
@@ -208,6 +236,6 @@ mod tests {
         );
         assert_eq!(method_of("/a.B/C"), Err(Unknown::Service("a.B")));
         assert_eq!(method_of("/"), Err(Unknown::Service("")));
-        assert_eq!(METHODS.len(), 59);
+        assert_eq!(METHODS.len(), 66);
     }
 }

@@ -9,6 +9,7 @@
 //! written by hand: tonic would copy each message, allocate a dozen times per call, and encode the same keys and events
 //! again for every client.
 
+pub(crate) mod account;
 pub(crate) mod call;
 pub(crate) mod caller;
 mod deadline;
@@ -24,4 +25,4 @@ pub(crate) mod request_id;
 pub mod request_message;
 pub(crate) mod retained;
 pub(crate) mod status;
-mod txn_parts;
+pub(crate) mod txn_parts;

@@ -10,16 +10,18 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use kvd_telemetry::accounts::tally;
 use kvd_telemetry::metrics::{GrpcMethod, MethodFigures, Metrics};
 use kvd_telemetry::traces::Span;
 use tokio::time::Instant;
 use tonic::Code;
 
+use super::account::Bill;
 use super::messages::{Messages, PREFIX_BYTES};
-use super::methods::Method;
+use super::methods::{Method, WATCH};
 use super::retained::Claim;
 
-/// The metrics and the trace of a call. The call ends when this is dropped.
+/// The metrics, the bill and the trace of a call. The call ends when this is dropped.
 pub(super) struct Observation {
     /// The method.
     pub(super) method: &'static Method,
@@ -35,6 +37,8 @@ pub(super) struct Observation {
     pub(super) claim: Option<Arc<Claim>>,
     /// `Cancelled` until the call has its status, because the caller may leave before that.
     pub(super) code: Code,
+    /// What the call costs its client.
+    pub(super) bill: Bill,
 }
 
 impl Observation {
@@ -49,11 +53,12 @@ impl Observation {
     }
 
     /// Counts the end of the call: now, or when the body of its response has been sent.
-    pub(super) fn until_end_of(self, response: Response) -> Response {
+    pub(super) fn until_end_of(mut self, response: Response) -> Response {
         if let Some(code) = code(response.headers()) {
             self.ended(code);
             return response;
         }
+        self.bill.tally.responded();
         response
             .map(|body| Body::new(Sent { body, messages: Messages::default(), call: Some(self) }))
     }
@@ -65,10 +70,12 @@ impl Observation {
 
 impl Drop for Observation {
     fn drop(&mut self) {
-        let (calls, took, code) = (self.metrics.calls(), self.begun.elapsed(), self.code);
+        let now = Instant::now();
+        let (calls, took, code) = (self.metrics.calls(), now - self.begun, self.code);
+        self.bill.close(self.metrics.accounts(), self.method, code, (self.begun, now));
         self.figures.handled(code as i32).inc();
         calls.ended(&self.method.id, took);
-        if took > calls.slow && self.method.is_unary() {
+        if took > calls.slow && self.method.is_unary() && !self.method.is_insight() {
             let GrpcMethod { service, name: method, .. } = self.method.id;
             tracing::warn!(service, method, took = %format!("{took:?}"), ?code, "slow request");
         }
@@ -100,7 +107,9 @@ impl HttpBody for Received {
         {
             let begun = self.messages.begun_in(data);
             self.figures.received.inc_by(begun);
-            self.metrics.calls().received_bytes.inc_by(payload_bytes(data, begun));
+            let bytes = payload_bytes(data, begun);
+            self.metrics.calls().received_bytes.inc_by(bytes);
+            tally::received(bytes);
         }
         polled
     }
@@ -124,10 +133,15 @@ impl HttpBody for Sent {
         let sent = &mut *self;
         let polled = Pin::new(&mut sent.body).poll_frame(context);
         let Poll::Ready(Some(Ok(frame))) = &polled else { return polled };
-        if let (Some(data), Some(call)) = (frame.data_ref(), &sent.call) {
+        if let (Some(data), Some(call)) = (frame.data_ref(), &mut sent.call) {
             let begun = sent.messages.begun_in(data);
             call.figures.sent.inc_by(begun);
-            call.metrics.calls().sent_bytes.inc_by(payload_bytes(data, begun));
+            let bytes = payload_bytes(data, begun);
+            call.metrics.calls().sent_bytes.inc_by(bytes);
+            // Only its service knows the prefixes of a stream of watches.
+            if call.method.id.service != WATCH {
+                call.bill.sent(bytes);
+            }
         }
         if let Some(code) = frame.trailers_ref().and_then(code)
             && let Some(call) = sent.call.take()

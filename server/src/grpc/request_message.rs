@@ -14,6 +14,8 @@ use kvd_member::budget::{Budgets, Share};
 use kvd_member::fair::{Flow, Kind};
 use kvd_net::Client;
 use kvd_net::listen::limits::STREAM_WINDOW_BYTES;
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -71,6 +73,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
 
     /// The message of a call that has only one, once the client has ended its request.
     pub async fn only(mut self) -> Result<(Bytes, Share), Status> {
+        let _step = tally::during(Step::Receiving);
         let missing = || Status::internal("Missing request message.");
         let (is_packed, message, mut received) = self.receive().await?.ok_or_else(missing)?;
         // A stream that is answered before its end would be reset.
@@ -171,7 +174,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
 }
 
 /// The kind of key that a message of the KV service is about.
-pub(crate) fn kind(message: &[u8], is_txn: bool) -> Kind {
+fn kind(message: &[u8], is_txn: bool) -> Kind {
     Kind::of(txn_parts::first_key(message, is_txn).unwrap_or_default())
 }
 

@@ -14,7 +14,7 @@ const NESTED: u32 = 4;
 const KEY: u32 = 1;
 
 /// The key of an encoded request, or of the first operation of a `TxnRequest`.
-pub(super) fn first_key(message: &[u8], is_txn: bool) -> Option<&[u8]> {
+pub(crate) fn first_key(message: &[u8], is_txn: bool) -> Option<&[u8]> {
     let mut request = message;
     if is_txn {
         let (_, operation) = messages(message).find(|(number, _)| *number != COMPARE)?;

@@ -6,7 +6,7 @@ use http::header::CONTENT_TYPE;
 use serde_json::json;
 
 use super::Member;
-use super::metrics::descriptors_max;
+use crate::service::figures::descriptors_max;
 
 /// The command line, the limit of open files, and the state of consensus.
 pub(super) async fn answer(State(member): State<Member>) -> impl IntoResponse {

@@ -170,6 +170,22 @@ impl Peer for PeerService {
         self.node.exchange(caller, request.get_ref()).map(Response::new)
     }
 
+    async fn accounts(
+        &self,
+        request: Request<peer::AccountsRequest>,
+    ) -> Result<Response<peer::AccountsReply>, Status> {
+        self.node.check(request.metadata())?;
+        self.node.respondent()?.accounts(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn survey(
+        &self,
+        request: Request<peer::SurveyRequest>,
+    ) -> Result<Response<peer::SurveyReply>, Status> {
+        self.node.check(request.metadata())?;
+        self.node.respondent()?.survey().await.map(Response::new)
+    }
+
     async fn snapshot_base(
         &self,
         request: Request<peer::SnapshotBaseRequest>,

@@ -7,6 +7,7 @@ use futures_util::{Stream, stream};
 use kvd_core::range::KeyRange;
 use kvd_proto::v3electionpb as pb;
 use kvd_proto::v3electionpb::election_server::Election;
+use kvd_telemetry::accounts::tally;
 use tonic::{Request, Response, Status};
 
 use super::recipe::{Goal, QueuedKey, Recipes, first_created, prefix, retain, revision, under};
@@ -29,6 +30,7 @@ impl ElectionService {
 /// The key that a leader names in its request.
 fn queued_key(leader: Option<pb::LeaderKey>) -> Result<QueuedKey, Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
+    tally::about(&leader.key);
     Ok(QueuedKey { header: None, key: leader.key, created: leader.rev, lease: leader.lease })
 }
 
@@ -41,6 +43,7 @@ impl Election for ElectionService {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
         let claim = Claim::of(&request)?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
+        tally::about(&prefix(&name));
         let (name, value) = retain(&claim, name, value)?;
         let waited = recipes.wait_in_queue(Goal::Lead, name.clone(), lease, value);
         let QueuedKey { header, key, created, lease } = waited.await?;
@@ -63,7 +66,9 @@ impl Election for ElectionService {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<pb::LeaderResponse>, Status> {
         let recipes = self.recipes.on_behalf_of(caller::of(&request)?);
-        let first = first_created(&prefix(&request.into_inner().name));
+        let prefix = prefix(&request.into_inner().name);
+        tally::about(&prefix);
+        let first = first_created(&prefix);
         let found = recipes.range(first).await.map_err(plain)?;
         match found.kvs.into_iter().next() {
             Some(kv) => {
@@ -83,6 +88,7 @@ impl Election for ElectionService {
         let claim = Claim::of(&request)?;
         let (name, _no_value) = retain(&claim, request.into_inner().name, Bytes::new())?;
         let prefix = prefix(&name);
+        tally::about(&prefix);
         let observer = Observer { recipes, prefix, told: None };
         let leaders = stream::unfold(Some(observer), |observer| async {
             let mut observer = observer?;

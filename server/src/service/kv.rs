@@ -9,9 +9,11 @@ use kvd_core::query::{EncodedKeys, Keys, ReadTxn};
 use kvd_member::Caller;
 use kvd_member::budget::Share;
 use kvd_member::error::RequestError;
+use kvd_member::fair::Kind;
 use kvd_member::node::Node;
 use kvd_member::request::Consistency;
 use kvd_proto::etcdserverpb as pb;
+use kvd_telemetry::accounts::tally;
 use tonic::{Response, Status};
 
 use super::convert::{header, kv as convert};
@@ -20,7 +22,7 @@ use super::range_stream;
 use super::write::write;
 use crate::grpc::call::{Call, decode, respond};
 use crate::grpc::methods::KV;
-use crate::grpc::{one_message, request_id, request_message, status};
+use crate::grpc::{one_message, request_id, status, txn_parts};
 
 /// An answer, and the share of the budget that covers its memory until it is sent.
 pub(super) type Counted<T> = Result<(Response<T>, Share), Status>;
@@ -38,9 +40,11 @@ impl KvService {
 
     /// Answers a call of one of its methods. Each has one request.
     pub(super) async fn answer(&self, call: Call) -> Result<axum::response::Response, Status> {
-        let Call { method, mut caller, head, requests, claim } = call;
+        let Call { method, mut caller, head, requests, claim, account } = call;
         let (message, _share) = requests.only().await?;
-        caller.kind = request_message::kind(&message, method.id.name == "Txn");
+        let key = txn_parts::first_key(&message, method.id.name == "Txn");
+        caller.kind = Kind::of(key.unwrap_or_default());
+        key.into_iter().for_each(tally::about);
         if let Some(claim) = claim {
             // A streamed range keeps slices of its request.
             claim.keep(message.len())?;
@@ -71,7 +75,9 @@ impl KvService {
                 one_message::respond(Box::pin(self.compact(&caller, decode(message)?)).await?)
             }
             "RangeStream" => {
-                let pieces = range_stream::open(Arc::clone(&self.node), caller, decode(message)?)?;
+                let account = account.expect("a stream is a lasting call");
+                let pieces =
+                    range_stream::open(Arc::clone(&self.node), caller, account, decode(message)?)?;
                 Ok(respond(HeaderMap::new(), pieces))
             }
             name => Err(Status::unimplemented(format!("unknown method {name} for service {KV}"))),

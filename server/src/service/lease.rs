@@ -12,6 +12,7 @@ use kvd_member::node::Node;
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::lease_server::Lease;
+use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tonic::{Request, Response, Status, Streaming};
@@ -186,8 +187,10 @@ async fn renew(
     caller: Arc<StreamCaller>,
     request: Result<pb::LeaseKeepAliveRequest, Status>,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    let id = request?.id;
-    let caller = caller.next().await?;
+    let request = request?;
+    let identified = caller.next().await;
+    caller.account.requested(None, request.encoded_len());
+    let (id, caller) = (request.id, identified?);
     // As in etcd, the header states a revision from before the renewal.
     let header = header(node.header(), node.revision());
     // A sick member can often still ask the leader. That saves the leases of clients which know no other member.

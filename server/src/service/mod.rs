@@ -1,4 +1,4 @@
-//! The gRPC services of the client port: etcd's, and two of ours. Each one only converts the request, calls the node,
+//! The gRPC services of the client port: etcd's, and kvd's own. Each one only converts the request, calls the node,
 //! and converts the answer.
 
 pub(crate) mod convert;
@@ -9,7 +9,9 @@ mod cluster;
 mod downgrade;
 mod election;
 pub(crate) mod entrance;
+pub(crate) mod figures;
 mod health;
+mod insight;
 mod kv;
 mod leader_loss;
 mod lease;
@@ -22,6 +24,7 @@ mod range_stream;
 mod recipe;
 mod sessions;
 mod watch;
+mod watch_account;
 mod write;
 
 use std::sync::Arc;
@@ -37,6 +40,7 @@ use kvd_proto::etcdserverpb::cluster_server::ClusterServer;
 use kvd_proto::etcdserverpb::lease_server::LeaseServer;
 use kvd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use kvd_proto::health::health_server::HealthServer;
+use kvd_proto::insight::insight_server::InsightServer;
 use kvd_proto::members::members_server::MembersServer;
 use kvd_proto::quota::quotas_server::QuotasServer;
 use kvd_proto::session::sessions_server::SessionsServer;
@@ -50,6 +54,7 @@ use self::auth::AuthService;
 use self::cluster::ClusterService;
 use self::election::ElectionService;
 use self::health::HealthService;
+use self::insight::InsightService;
 use self::kv::KvService;
 use self::lease::LeaseService;
 use self::lock::LockService;
@@ -79,6 +84,7 @@ pub fn services(
     seed: u64,
     plain: impl FnOnce(Router) -> Router,
 ) -> Services {
+    let insight = InsightService::new(Arc::clone(&node), Arc::clone(&metrics), Arc::clone(&times));
     let interceptor = Interceptor::new(Arc::clone(&node), metrics, Arc::clone(&credentials));
     let shutdown = until_end_of_service(&node, shutdown);
     let kv = KvService::new(Arc::clone(&node));
@@ -105,6 +111,7 @@ pub fn services(
         .add_service(sessions.max_decoding_message_size(usize::MAX))
         .add_service(members.max_decoding_message_size(usize::MAX))
         .add_service(quotas.max_decoding_message_size(usize::MAX))
+        .add_service(InsightServer::new(insight).max_decoding_message_size(usize::MAX))
         .add_service(health.max_decoding_message_size(usize::MAX))
         .into_axum_router();
     let api = Arc::new(Api { node, credentials, interceptor, kv, watch, generated });

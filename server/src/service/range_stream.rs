@@ -7,6 +7,7 @@
 //! only its answer is cut into pieces.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -32,6 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::convert::{header, kv as convert};
+use crate::grpc::account::Account;
 use crate::grpc::limits::{STREAM_KEYS_FIRST, STREAM_KEYS_MAX};
 use crate::grpc::{messages, one_message, status};
 
@@ -39,6 +41,7 @@ use crate::grpc::{messages, one_message, status};
 pub(super) fn open(
     node: Arc<Node>,
     caller: Caller,
+    account: Arc<Account>,
     request: pb::RangeRequest,
 ) -> Result<Body, Status> {
     let consistency = convert::consistency(request.serializable);
@@ -52,10 +55,11 @@ pub(super) fn open(
     // A task reads the next piece while this one is being sent. Unlike a body, it also runs while the client takes
     // nothing, so it never keeps its place in the queue of a budget.
     tokio::spawn(async move {
+        let sent = pin!(send(&node, &caller, consistency, query, &frames));
         let ended = tokio::select! {
             biased;
             () = frames.closed() => return,
-            ended = send(&node, &caller, consistency, query, &frames) => ended,
+            ended = account.follow(sent) => ended,
         };
         let status = ended.map_or_else(status::status, |()| Status::ok(""));
         let _client_gone = frames.send(Frame::trailers(messages::trailers(&status))).await;

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -18,12 +18,15 @@ use kvd_member::watch::{
 };
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
+use kvd_telemetry::ledger::Prefix;
 use pb::watch_request::RequestUnion;
+use prost::Message as _;
 use tokio::task::AbortHandle;
 use tonic::{Code, Status};
 
 use super::convert::watch as convert;
 use super::leader_loss::leader_lost;
+use super::watch_account::{Requested, WatchAccount};
 use crate::credentials::Credentials;
 use crate::grpc::call::{self, Call, decode, respond};
 use crate::grpc::caller::{StreamCaller, wants_leader};
@@ -47,18 +50,25 @@ impl WatchService {
 
     /// Answers a call of its only method: opens a stream.
     pub(super) fn answer(&self, call: Call) -> Result<Response, Status> {
-        let Call { caller, head, requests, claim, .. } = call;
-        let claim = claim.expect("a stream is a lasting call");
+        let Call { caller, head, requests, claim, account, .. } = call;
+        let (claim, account) = claim.zip(account).expect("a stream is a lasting call");
         let requests = call::messages(requests, Arc::clone(&claim)).map(|message| decode(message?));
-        let caller = StreamCaller::new(Arc::clone(&self.credentials), caller, &head.headers)?;
+        let caller = StreamCaller::new(
+            Arc::clone(&self.credentials),
+            caller,
+            Arc::clone(&account),
+            &head.headers,
+        )?;
         let (stream, messages) =
             self.node.door().watch(&caller.anonymous).map_err(status::status)?;
         let failed = Arc::new(OnceLock::new());
+        let requested = Requested::default();
         let client = Client {
             node: Arc::clone(&self.node),
             caller,
             claim,
             stream,
+            requested: requested.clone(),
             failed: Arc::clone(&failed),
             wants_leader: wants_leader(&head.headers),
             shutdown: self.shutdown.clone(),
@@ -68,7 +78,9 @@ impl WatchService {
             self.node.limits().request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
         let node = Arc::clone(&self.node);
         let parts = VecDeque::new();
-        let responses = WatchResponses { node, messages, failed, parts, fragment_bytes, driver };
+        let account = WatchAccount::new(account, requested);
+        let responses =
+            WatchResponses { node, messages, account, failed, parts, fragment_bytes, driver };
         Ok(respond(HeaderMap::new(), Body::new(ManyMessages::new(responses))))
     }
 }
@@ -81,6 +93,7 @@ struct Client {
     caller: StreamCaller,
     claim: Arc<Claim>,
     stream: WatchStream,
+    requested: Requested,
     /// The reason why no more requests can be read.
     failed: Arc<OnceLock<Status>>,
     wants_leader: bool,
@@ -125,11 +138,15 @@ impl Client {
     }
 
     async fn handle(&self, request: pb::WatchRequest) -> Result<(), Status> {
+        let (bytes, mut prefix) = (request.encoded_len(), None);
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => match convert::create(request) {
-                Ok(create) => self.create(create).await?,
-                Err(reason) => self.stream.refuse(reason).await,
-            },
+            Some(RequestUnion::CreateRequest(request)) => {
+                self.requested.push(*prefix.insert(Prefix::of(&request.key)));
+                match convert::create(request) {
+                    Ok(create) => self.create(create).await?,
+                    Err(reason) => self.stream.refuse(reason).await,
+                }
+            }
             Some(RequestUnion::CancelRequest(request)) => {
                 self.stream.cancel(convert::watch_id(request.watch_id)).await;
             }
@@ -137,6 +154,8 @@ impl Client {
             // As in etcd, an empty request is ignored.
             None => {}
         }
+        // Only now is its user known.
+        self.caller.account.requested(prefix.as_ref(), bytes);
         // Gives back the memory of watches that were refused or have ended.
         self.claim.keep(self.stream.bytes())
     }
@@ -180,6 +199,7 @@ impl Client {
 struct WatchResponses {
     node: Arc<Node>,
     messages: WatchMessages,
+    account: WatchAccount,
     failed: Arc<OnceLock<Status>>,
     /// The parts of a split response that have not been sent yet.
     parts: VecDeque<Outgoing<pb::WatchResponse>>,
@@ -196,10 +216,16 @@ impl Stream for WatchResponses {
         if let Some(part) = this.parts.pop_front() {
             return Poll::Ready(Some(Ok(part)));
         }
-        let next = match ready!(Pin::new(&mut this.messages).poll_next(context)) {
+        let Poll::Ready(next) = Pin::new(&mut this.messages).poll_next(context) else {
+            this.account.flush();
+            return Poll::Pending;
+        };
+        let next = match next {
             Some(Ok(message)) => {
+                this.account.note(&message);
                 let header = this.node.header();
                 this.parts = convert::responses(header, message, this.fragment_bytes);
+                this.account.sent(this.parts.iter().map(|part| part.head.encoded_len()).sum());
                 this.parts.pop_front().map(Ok)
             }
             Some(Err(reason)) => {

@@ -60,6 +60,11 @@ impl Times {
         RevisionAtReply { revision, first }
     }
 
+    /// When this member applied a revision, in seconds since 1970, if it knows.
+    pub(crate) fn of(&self, revision: i64) -> Option<u64> {
+        self.noted().notes.of(revision)
+    }
+
     async fn note(self: Arc<Self>, path: PathBuf, node: Arc<Node>) {
         // Until then, the member applies entries of the past again.
         let mut readiness = node.readiness();

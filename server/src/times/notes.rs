@@ -83,6 +83,12 @@ impl Notes {
         (!is_gap || note.time == time).then_some(note.revision)
     }
 
+    /// The time by which a revision was made; `None` unless the member ran then, and has noted it.
+    pub(super) fn of(&self, revision: i64) -> Option<u64> {
+        let at = self.0.partition_point(|note| note.revision < revision);
+        self.0.get(at).filter(|note| at > 0 && !note.ends_gap).map(|note| note.time)
+    }
+
     /// The first time with a note.
     pub(super) fn first(&self) -> Option<u64> {
         self.0.first().map(|note| note.time)
@@ -118,6 +124,20 @@ impl Note {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_revision_has_a_time_if_the_member_ran() {
+        let mut notes = Notes::default();
+        for (time, revision, was_away) in
+            [(10, 2, true), (11, 5, false), (20, 7, true), (21, 8, false)]
+        {
+            notes.add(time, revision, was_away);
+        }
+        assert_eq!(
+            [2, 3, 5, 6, 8, 9].map(|it| notes.of(it)),
+            [None, Some(11), Some(11), None, Some(21), None]
+        );
+    }
 
     #[test]
     fn a_time_has_the_revision_that_was_newest_then() {

@@ -1,5 +1,7 @@
-//! Logs, metrics, and traces of requests.
+//! Logs, metrics, and traces and accounts of requests.
 
+pub mod accounts;
+pub mod ledger;
 pub mod logs;
 pub mod metrics;
 pub mod traces;

@@ -95,6 +95,11 @@ impl Leases {
         self.leases.iter().map(|(id, lease)| (*id, lease))
     }
 
+    /// The leases from an id on.
+    pub(crate) fn from(&self, start: Bound<LeaseId>) -> impl Iterator<Item = (LeaseId, &Lease)> {
+        self.leases.range((start, Bound::Unbounded)).map(|(id, lease)| (*id, lease))
+    }
+
     pub(crate) fn grant(&mut self, id: LeaseId, terms: LeaseTerms) {
         self.leases.insert(id, Lease { terms, keys: BTreeSet::new(), key_bytes: 0 });
     }

@@ -241,7 +241,7 @@ impl KeyIndex {
 
     /// Visits up to `keys_max` keys of the range after `after`, live or not, and returns the key after which to
     /// continue. With `skips_dead`, long runs of deleted keys are left out and cost nothing.
-    fn page(
+    pub(crate) fn page(
         &self,
         range: &KeyRange,
         after: Option<&[u8]>,

@@ -1,12 +1,7 @@
 //! The flow of a request: the names by which clients take turns.
 
 use kvd_net::Client;
-
-/// Directories at the start of a key that name its kind, as in `/registry/events/`.
-const KIND_DIRECTORIES: usize = 2;
-
-/// Bytes at the start of a key in which those directories are looked for.
-const KIND_BYTES_MAX: usize = 128;
+use kvd_telemetry::ledger::directories;
 
 /// Requests of one user, on one connection, for one kind of key. They keep their order in every queue.
 ///
@@ -45,9 +40,7 @@ impl Kind {
     /// Keys are of one kind if their first two directories are the same.
     #[must_use]
     pub fn of(key: &[u8]) -> Self {
-        let start = key.iter().enumerate().take(KIND_BYTES_MAX).skip(1);
-        let slashes = start.filter(|(_, byte)| **byte == b'/').take(KIND_DIRECTORIES);
-        Self(hash(&key[..slashes.last().map_or(0, |(at, _)| at)]))
+        Self(hash(directories(key).strip_suffix(b"/").unwrap_or_default()))
     }
 }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use kvd_core::ids::MemberId;
 use kvd_proto::peer::{self, Allotment, Load};
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use tokio::time::Instant;
 
 use super::census::{Census, HERE, Parts};
@@ -102,6 +104,7 @@ impl Throttle {
         if let Some(turn) = self.try_enter(demand) {
             return turn;
         }
+        let _step = tally::during(Step::Turn);
         let cost = demand.cost.saturating_mul(self.control().percent(demand.flow)) / 100;
         let permit = self.semaphore.acquire(Demand { cost, ..demand }, self.amount(demand)).await;
         Turn { demand, waited: true, begun: Instant::now(), permit: Some(permit) }

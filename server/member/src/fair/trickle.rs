@@ -2,6 +2,8 @@
 //!
 //! The applier could wait for the checkpoint instead, but then a modest client would wait as long as the greedy one.
 
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -32,6 +34,7 @@ impl Trickle {
 
     /// Returns when a write may go on.
     pub(crate) async fn pass(&self, demand: Demand) {
+        let _step = tally::during(Step::Turn);
         let mut is_narrow = self.is_narrow.subscribe();
         let through_gap = async {
             let _turn = self.gap.acquire(demand, demand.cost).await;

@@ -8,6 +8,7 @@
 
 pub(crate) mod choice;
 mod contact;
+mod leaders;
 mod reason;
 mod record;
 
@@ -24,6 +25,8 @@ use tokio::time::{Instant, timeout};
 use self::choice::{Choice, Fitness, Present, Situation};
 use self::contact::Contact;
 pub(crate) use self::contact::report_interval;
+pub(crate) use self::leaders::Ending;
+use self::leaders::Leaders;
 pub use self::reason::Reason;
 use self::record::Probation;
 pub use self::record::{Handover, Record};
@@ -65,6 +68,16 @@ struct History {
     /// This leader's last reason to leave. Its successor may appear after an attempt has timed out, or by an election.
     intended: Option<Handover>,
     probation: Probation,
+    leaders: Leaders,
+}
+
+impl History {
+    /// Notes a handover, and returns whether it is news.
+    fn note(&mut self, handover: Handover) -> bool {
+        let ended = Leadership { term: handover.term, leader: handover.from };
+        self.leaders.note_ending(ended, Ending::HandedOver(handover.reason));
+        self.record.note(handover)
+    }
 }
 
 /// Handing over.
@@ -154,7 +167,7 @@ impl Handovers {
         let Some(next) = next.map(|next| next.leader).filter(|next| *next != left.leader) else {
             return;
         };
-        if history.record.note(handover) {
+        if history.note(handover) {
             history.own = Some(handover);
             if handover.reason.is_sickness() {
                 history.probation.begin(now);
@@ -188,6 +201,21 @@ impl Handovers {
     /// The handovers and the sick members that this member knows of.
     pub(crate) fn record(&self) -> Record {
         self.history().record.clone()
+    }
+
+    /// Remembers a new leader. `founds` tells whether this member has founded its cluster at this start.
+    pub(crate) fn note_leader(&self, leadership: Leadership, founds: bool) {
+        self.history().leaders.note(leadership, Instant::now(), founds);
+    }
+
+    /// Remembers why a leadership has ended.
+    pub(crate) fn note_ending(&self, leadership: Leadership, ending: Ending) {
+        self.history().leaders.note_ending(leadership, ending);
+    }
+
+    /// The last leaders that this member has known, the oldest first.
+    pub(crate) fn leaders(&self) -> Vec<peer::SeenLeader> {
+        self.history().leaders.list(Instant::now())
     }
 
     /// Records which members are sick.
@@ -306,7 +334,7 @@ impl Handovers {
             && let Some(reason) = Reason::from_name(&told.reason)
             && let Some(at) = now.checked_sub(Duration::from_millis(told.age_ms))
             && at >= self.started
-            && self.history().record.note(Handover { from, term: Term(told.term), reason, at })
+            && self.history().note(Handover { from, term: Term(told.term), reason, at })
         {
             let (name, reason) = (self.parts.published.name_of(from), reason.name());
             tracing::info!(member = %from, name, reason, "the former leader has handed over");

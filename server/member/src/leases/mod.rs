@@ -136,6 +136,12 @@ impl Leases {
         }
     }
 
+    /// The time that a lease has left by this member's own count; zero if there is no such lease.
+    pub(crate) fn remaining_here(&self, id: LeaseId) -> Duration {
+        let left = self.parts.clock.left(id).and_then(|left| u64::try_from(left.left_ms).ok());
+        Duration::from_millis(left.unwrap_or(0))
+    }
+
     /// All leases that this member knows, those with the least time left first.
     pub(crate) fn all(&self) -> Vec<LeaseId> {
         self.parts.clock.by_time_left()

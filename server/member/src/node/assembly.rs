@@ -25,6 +25,7 @@ use crate::fence::Fence;
 use crate::handles::Handles;
 use crate::handover::{self, Handovers};
 use crate::health::Health;
+use crate::inquiry::Inquiries;
 use crate::leases::{self, Leases};
 use crate::limits::RECLAIM_ASKED_MAX;
 use crate::peer::identity::Identity;
@@ -127,11 +128,13 @@ impl<'a> Parts<'a> {
             handles.availability.note_first_state();
         }
         tasks.start_serving(&handles, queues);
+        let inquiries = Inquiries::new(handles.cluster.clone());
         self.peer_side.serve_consensus(Running {
             cluster: handles.cluster.clone(),
             proposer: Arc::clone(&handles.proposer),
             changes: Arc::clone(&handles.changes),
             leases: Arc::clone(&handles.leases),
+            inquiries: inquiries.clone(),
             hashes_timeout: config.limits.state_compare_interval,
         });
         raft.run();
@@ -154,6 +157,7 @@ impl<'a> Parts<'a> {
             cluster: handles.cluster,
             availability: handles.availability,
             requests,
+            inquiries,
             stopped,
         })
     }

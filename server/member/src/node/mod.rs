@@ -25,6 +25,7 @@ use crate::error::Unavailable;
 use crate::fence::Fence;
 use crate::handover::{Reason, Record};
 use crate::health::{Condition, Sickness};
+use crate::inquiry::Inquiries;
 use crate::raft::{HandoverError, Installer};
 use crate::request::{
     Door, Journal, LargeAnswers, LeaseRequests, Maintenance, MemberRequests, Reader, Requests,
@@ -40,6 +41,7 @@ pub struct Node {
     cluster: Cluster,
     availability: Arc<Availability>,
     requests: Requests,
+    inquiries: Inquiries,
     monitor: Monitor,
     /// Ends the last tasks.
     stopped: Shutdown,
@@ -90,6 +92,11 @@ impl Node {
         &self.requests.maintenance
     }
 
+    /// Asks the other members for their accounts and their state.
+    pub fn inquiries(&self) -> &Inquiries {
+        &self.inquiries
+    }
+
     /// The log, for scheduled backups.
     pub fn journal(&self) -> &Journal {
         &self.requests.journal
@@ -134,6 +141,11 @@ impl Node {
     /// The leader, if this member heard from it within an election timeout.
     pub fn leader(&self) -> Option<MemberId> {
         self.cluster.leader()
+    }
+
+    /// For how long this member has known no leader; `None` if it knows one.
+    pub fn without_leader(&self) -> Option<std::time::Duration> {
+        self.cluster.raft.without_leader()
     }
 
     /// Whether this member leads.

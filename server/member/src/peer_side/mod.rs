@@ -29,6 +29,7 @@ use crate::fatal::FatalSignal;
 use crate::fence::Fence;
 use crate::handover::Reason;
 use crate::health::Health;
+use crate::inquiry::{Inquiries, Respondent};
 use crate::leases::Leases;
 use crate::peer::identity::{Identity, PROTOCOL, PeerCaller};
 use crate::peer::{identity, line, wire};
@@ -80,6 +81,7 @@ pub(crate) struct Running {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) changes: Arc<MemberChanges>,
     pub(crate) leases: Arc<Leases>,
+    pub(crate) inquiries: Inquiries,
     /// How long the other members may take to report their state hashes before this member accepts a snapshot.
     pub(crate) hashes_timeout: Duration,
 }
@@ -488,6 +490,11 @@ impl PeerSide {
     /// Keeps back a reply from a wrong state. The code tells the caller that its request may have been applied.
     fn unless_fenced<T>(&self, reply: T) -> Result<T, Status> {
         if self.parts.fence.is_raised() { Err(Status::unavailable(DIVERGED)) } else { Ok(reply) }
+    }
+
+    /// The part of the member that answers inquiries. It exists once clients are served.
+    pub fn respondent(&self) -> Result<Arc<dyn Respondent>, Status> {
+        self.running()?.inquiries.respondent().ok_or_else(starting)
     }
 
     fn running(&self) -> Result<&Running, Status> {

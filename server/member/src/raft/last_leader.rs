@@ -28,13 +28,25 @@ struct Last {
 pub(crate) struct LastLeader {
     last: Arc<Mutex<Option<Last>>>,
     hung_up: Arc<Notify>,
+    /// When this member last knew a leader, which may be itself; at first, when it started.
+    led_at: Arc<Mutex<Instant>>,
     /// Changes when another leader is heard, so that waiting tasks look again.
     changed: watch::Sender<Option<Leadership>>,
 }
 
 impl LastLeader {
     pub(crate) fn new() -> Self {
-        Self { last: Arc::default(), hung_up: Arc::default(), changed: watch::Sender::new(None) }
+        let (led_at, changed) = (Arc::new(Mutex::new(Instant::now())), watch::Sender::new(None));
+        Self { last: Arc::default(), hung_up: Arc::default(), led_at, changed }
+    }
+
+    /// `None` if this member knows a leader now; otherwise the time since a call found that it did.
+    pub(crate) fn missed_for(&self, has_leader: bool) -> Option<Duration> {
+        let mut led_at = self.led_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if has_leader {
+            *led_at = Instant::now();
+        }
+        (!has_leader).then(|| led_at.elapsed())
     }
 
     /// Notes that a leader sent something. Messages of an older leader change nothing: they may be noted after the

@@ -231,6 +231,11 @@ impl Raft {
         heard
     }
 
+    /// For how long this member has known no leader. A task asks often enough to keep that time exact.
+    pub(crate) fn without_leader(&self) -> Option<Duration> {
+        self.heard.missed_for(self.leader().is_some())
+    }
+
     /// This member.
     pub(crate) fn own_id(&self) -> MemberId {
         self.config.member_id

@@ -1,6 +1,7 @@
 //! Clients' requests about leases, with the permissions that they need. Grants and revocations are writes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvd_core::auth::Need;
 use kvd_core::ids::LeaseId;
@@ -76,6 +77,11 @@ impl LeaseRequests {
         })?;
         share.wait_for(caller.client.as_deref());
         Ok((found, share))
+    }
+
+    /// The time that a lease has left, without asking the leader. As in etcd, this needs no permission.
+    pub fn remaining_here(&self, id: LeaseId) -> Duration {
+        self.leases.remaining_here(id)
     }
 
     /// The leases that this member knows, those with the least time left first.

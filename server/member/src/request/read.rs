@@ -21,6 +21,8 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::Rejection;
 use kvd_core::query::{Query, QueryResult};
 use kvd_core::view::{Access, ReadError, View};
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use kvd_telemetry::metrics::ReadMeters;
 use tokio::time::{Instant, timeout};
 
@@ -197,7 +199,10 @@ impl Reader {
     ///
     /// Waiting for the entries to be applied has no limit of its own: the caller's deadline bounds it.
     pub(crate) async fn barrier(&self) -> Result<View, Unavailable> {
+        let asking = tally::during(Step::ReadIndex);
         let index = self.rounds.index(Instant::now() + self.timeout).await?;
+        drop(asking);
+        let _step = tally::during(Step::CatchingUp);
         if active(Mutant::ApplyNotAwaited) {
             return Ok(self.cluster.view());
         }
@@ -289,6 +294,7 @@ impl Reader {
                 (found, used) = Box::pin(run).await.ok_or(Unavailable::Stopped)?;
             }
         }
+        tally::visited(used.keys);
         match found {
             Err(ReadError::Miss) if !used.is_within(limit) => Ok((None, used)),
             found => Ok((Some(self.checked(found)?), used)),

@@ -14,6 +14,8 @@ use kvd_core::quota;
 use kvd_core::range::KeyRange;
 use kvd_core::view::View;
 use kvd_storage::space::Level;
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use tokio::time::{Instant, timeout};
 
 use super::compression::Compression;
@@ -247,6 +249,7 @@ impl Writer {
             + cost.answer
             + PROPOSAL_BYTE_WORK * encoded.len() as u64;
         let turn = self.budgets.applying.take(flow, work).await?;
+        let _step = tally::during(Step::Commit);
         let applied = if turn.bytes() == 0 {
             propose(&self.proposer, demand, encoded, compressed).await?
         } else {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
 use prometheus_client::metrics::counter::Counter;
-use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 use crate::peer::identity::OTHER_CLUSTER;
@@ -44,8 +43,8 @@ pub(super) async fn follow_versions(cluster: Cluster) {
     }
 }
 
-/// Counts changes of the leader, and logs each new leader.
-pub(super) async fn follow_leadership(cluster: Cluster, leader_changes: Counter) {
+/// Counts changes of the leader, and logs and remembers each new leader.
+pub(super) async fn follow_leadership(cluster: Cluster, leader_changes: Counter, founds: bool) {
     let mut changes = cluster.raft.leadership_changes();
     let mut known = None;
     loop {
@@ -55,6 +54,7 @@ pub(super) async fn follow_leadership(cluster: Cluster, leader_changes: Counter)
         {
             known = now;
             leader_changes.inc();
+            cluster.handovers.note_leader(leadership, founds);
             let Leadership { leader, term } = leadership;
             tracing::info!(%leader, name = cluster.name_of(leader), %term, "leader elected");
         }
@@ -92,17 +92,16 @@ pub(super) async fn tell_silence(cluster: Cluster) {
 /// Logs when this member has had no leader for longer than an election takes, and when it has one again.
 pub(super) async fn tell_quorum(cluster: Cluster) {
     let limit = 2 * cluster.raft.round_timeout();
-    let mut last_led = Instant::now();
     let mut is_told = false;
     loop {
         tokio::time::sleep(limit / 8).await;
+        let without_leader = cluster.raft.without_leader();
         if let Some(leader) = cluster.leader() {
             if std::mem::take(&mut is_told) {
                 let name = cluster.name_of(leader);
                 tracing::info!(%leader, name, "there is a leader again: this member serves writes");
             }
-            last_led = Instant::now();
-        } else if !is_told && last_led.elapsed() >= limit {
+        } else if !is_told && without_leader >= Some(limit) {
             is_told = true;
             let others = others_and_why(&cluster).await;
             tracing::warn!(

@@ -137,7 +137,10 @@ impl Tasks {
         self.upkeep("token secret", token_key::replace(cluster(), writer(), random));
 
         let leader_changes = handles.leader_changes.clone();
-        self.upkeep("leadership", contact::follow_leadership(cluster(), leader_changes));
+        self.upkeep(
+            "leadership",
+            contact::follow_leadership(cluster(), leader_changes, inputs.founds),
+        );
         self.upkeep("silent members", contact::tell_silence(cluster()));
         self.upkeep("lost quorum", contact::tell_quorum(cluster()));
         self.upkeep("versions", contact::follow_versions(cluster()));

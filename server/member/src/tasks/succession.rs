@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::fence::Fence;
-use crate::handover::Reason;
+use crate::handover::{Ending, Reason};
 use crate::raft::{ConsensusError, Leadership};
 
 /// Replaces leaders whose process ended. A silent leader is checked repeatedly: the system closes a process's sockets
@@ -28,6 +28,7 @@ pub(super) async fn follow(
         if cluster.peers.is_gone(silent.leader).await {
             let name = cluster.name_of(silent.leader);
             tracing::warn!(leader = %silent.leader, name, "the leader's process is gone");
+            cluster.handovers.note_ending(silent, Ending::Gone);
             succeed(&cluster, &fence, silent, heartbeat / 4).await?;
         }
     }

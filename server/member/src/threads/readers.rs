@@ -7,6 +7,8 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use kvd_telemetry::accounts::tally;
+use kvd_telemetry::ledger::Step;
 use tokio::sync::oneshot;
 
 use super::{ASIDE, Threads, give_way};
@@ -95,6 +97,7 @@ impl ReaderPool {
             tokio::task::yield_now().await;
             return Some(read());
         };
+        let _step = tally::during(Step::Reading);
         let (sender, receiver) = oneshot::channel();
         // The caller may have gone meanwhile, so the answer may be unwanted.
         let job: Job = Box::new(move || drop(sender.send(read())));

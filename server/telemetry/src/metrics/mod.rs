@@ -3,6 +3,7 @@
 //!
 //! Figures that other parts keep (terms, sizes, indexes) are set by the caller for each request for the metrics.
 
+mod busiest;
 mod calls;
 mod figures;
 mod members;
@@ -19,6 +20,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tokio::time::Instant;
 
 pub(crate) use self::calls::CallFigures;
 pub use self::figures::Figures;
@@ -30,6 +32,7 @@ pub use self::meters::{
 pub use self::methods::MethodFigures;
 pub use self::methods::Methods;
 pub use self::quotas::{QuotaFigures, QuotaRow};
+use crate::accounts::Accounts;
 
 /// The label values of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +57,7 @@ pub struct Metrics {
     quotas: QuotaFigures,
     figures: Figures,
     calls: CallFigures,
+    accounts: Accounts,
 }
 
 impl Metrics {
@@ -76,6 +80,7 @@ impl Metrics {
             quotas: QuotaFigures::default(),
             figures: Figures::default(),
             calls: CallFigures::new(extensive, slow),
+            accounts: Accounts::default(),
         };
         meters.register(&mut metrics.registry);
         metrics.calls.register(&mut metrics.registry);
@@ -113,6 +118,11 @@ impl Metrics {
         &self.calls
     }
 
+    /// The ledger of client calls.
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
     /// The figures of single members.
     pub fn members(&self) -> &MemberFigures {
         &self.members
@@ -138,6 +148,16 @@ impl Metrics {
     /// All metrics in Prometheus' older text format, as in etcd.
     pub fn prometheus_text(&self) -> Result<String, fmt::Error> {
         self.open_metrics().map(|text| as_prometheus_text(&text))
+    }
+
+    /// The gauges of the busiest clients and prefixes in the same format. They name users and keys.
+    pub fn busiest_text(&self) -> Result<String, fmt::Error> {
+        let (mut ledger, now_ms) = self.accounts.at(Instant::now());
+        let window = ledger.window(now_ms, busiest::SECONDS);
+        drop(ledger);
+        let mut text = String::new();
+        encode(&mut text, &busiest::registry(&window))?;
+        Ok(as_prometheus_text(&text))
     }
 
     fn register_identity(&mut self, member_id: &str, version: &str) {

@@ -72,6 +72,29 @@ fn names_and_types_are_etcds() {
 }
 
 #[test]
+fn only_the_ten_busiest_clients_and_prefixes_have_gauges() {
+    use crate::ledger::{Charge, Client, Prefix};
+    let metrics = metrics();
+    for requests in 1..=100 {
+        let name = format!("\"\n{requests}/");
+        let (client, prefix) = (Client::new(&name, "", None), Prefix::of(name.as_bytes()));
+        let (mut ledger, now_ms) = metrics.accounts().at(Instant::now());
+        ledger.charge(
+            now_ms,
+            &client,
+            Some(&prefix),
+            &Charge { requests, ..Charge::default() },
+            None,
+        );
+    }
+    let text = metrics.busiest_text().unwrap();
+    assert_eq!(text.lines().filter(|line| !line.starts_with('#')).count(), 2 * 7 * 10, "{text}");
+    let line = r#"kvd_top_client_watches{user="\\\"\\n91/",certificate="",address=""} 0"#;
+    assert!(text.contains(line), "{text}");
+    assert!(!metrics.prometheus_text().unwrap().contains("kvd_top_"));
+}
+
+#[test]
 fn calls_are_counted_by_method_and_code() {
     let metrics = metrics();
     let put = metrics.method(&PUT);

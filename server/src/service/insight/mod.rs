@@ -1,0 +1,170 @@
+//! The Insight service (`proto/kvd/insight.proto`). For Load and Survey it asks all members at once, and joins their
+//! answers. The other methods read this member's state.
+
+mod browse;
+mod leaders;
+mod load;
+mod own;
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use kvd_core::ids::MemberId;
+use kvd_member::inquiry::Respondent;
+use kvd_member::node::Node;
+use kvd_proto::etcdserverpb::Member;
+use kvd_proto::insight as pb;
+use kvd_proto::insight::insight_server::Insight;
+use kvd_proto::peer::AccountsRequest;
+use kvd_telemetry::accounts::wall_clock_ms;
+use kvd_telemetry::metrics::Metrics;
+use tokio::sync::Semaphore;
+use tonic::{Request, Response, Status};
+
+use self::browse::Browser;
+use self::load::Part;
+use self::own::Own;
+use super::convert::cluster::members;
+use super::entrance::Entrance;
+use crate::grpc::caller;
+use crate::times::Times;
+
+/// The default and the most seconds of a Load request.
+const SECONDS: (u32, u32) = (5, 3600);
+
+/// The default and the most clients and prefixes in its reply.
+const ROWS: (u32, u32) = (20, 100);
+
+/// The most calls of Load, and of Survey, that ask the members at a time. Others wait, without their memory.
+const INQUIRIES_MAX: usize = 16;
+
+/// Serves Insight.
+pub(super) struct InsightService {
+    node: Arc<Node>,
+    own: Arc<Own>,
+    browser: Browser,
+    loads: Semaphore,
+    surveys: Semaphore,
+    /// One sum of accounts is made at a time.
+    merging: Arc<Semaphore>,
+}
+
+impl InsightService {
+    /// Serves Insight from this node, and from now on answers the other members' inquiries.
+    pub(super) fn new(node: Arc<Node>, metrics: Arc<Metrics>, times: Arc<Times>) -> Self {
+        let own = Arc::new(Own::new(Arc::clone(&node), metrics));
+        node.inquiries().answer_with(Arc::<Own>::downgrade(&own));
+        Self {
+            browser: Browser::new(Arc::clone(&node), times),
+            node,
+            own,
+            loads: Semaphore::new(INQUIRIES_MAX),
+            surveys: Semaphore::new(INQUIRIES_MAX),
+            merging: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// All members, ordered by name. This one is among them even before it has applied its own addition.
+    fn members(&self) -> Vec<Member> {
+        let (mut members, own) = (members(&self.node.inquiries().members()), self.own_id());
+        if members.iter().all(|member| member.id != own) {
+            members.push(Member { id: own, ..Member::default() });
+        }
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        members
+    }
+
+    fn own_id(&self) -> u64 {
+        self.node.header().member_id.0
+    }
+}
+
+#[tonic::async_trait]
+impl Insight for InsightService {
+    async fn load(
+        &self,
+        request: Request<pb::LoadRequest>,
+    ) -> Result<Response<pb::LoadReply>, Status> {
+        let pb::LoadRequest { seconds, limit } = request.into_inner();
+        let (asked, limit) =
+            (AccountsRequest { seconds: within(seconds, SECONDS) }, within(limit, ROWS));
+        let _turn = self.loads.acquire().await;
+        let now_ms = wall_clock_ms();
+        let parts = self.members().into_iter().map(async |Member { id, name, .. }| {
+            let reply = match id == self.own_id() {
+                true => self.own.accounts(asked).await.map_err(|it| it.message().to_owned()),
+                false => self.node.inquiries().accounts(MemberId(id), asked).await,
+            };
+            // A member has no name before its first start.
+            let member = if name.is_empty() { MemberId(id).to_string() } else { name };
+            Part { member, arrived_ms: wall_clock_ms(), reply }
+        });
+        let parts = join_all(parts).await;
+        let merge = move || load::merge(now_ms, limit as usize, parts);
+        self.own.aside(&self.merging, merge).await.map(Response::new)
+    }
+
+    async fn survey(
+        &self,
+        request: Request<pb::SurveyRequest>,
+    ) -> Result<Response<pb::SurveyReply>, Status> {
+        let _turn = self.surveys.acquire().await;
+        let mut members = self.members();
+        if let Some(entrance) = request.extensions().get::<Entrance>() {
+            entrance.address(&mut members);
+        }
+        let surveyed = members.into_iter().map(async |member| {
+            let reply = match member.id == self.own_id() {
+                true => self.own.survey().await.map_err(|it| it.message().to_owned()),
+                false => self.node.inquiries().survey(MemberId(member.id)).await,
+            };
+            let error = reply.as_ref().err().cloned().unwrap_or_default();
+            let (member, reply) = (Some(member), reply.unwrap_or_default());
+            let survey =
+                pb::MemberSurvey { member, error, status: reply.status, metrics: reply.metrics };
+            (survey, (wall_clock_ms(), reply.leaders))
+        });
+        let (members, memories): (_, Vec<_>) = join_all(surveyed).await.into_iter().unzip();
+        Ok(Response::new(pb::SurveyReply { members, leaderships: leaders::merge(&memories) }))
+    }
+
+    async fn about(
+        &self,
+        request: Request<pb::AboutRequest>,
+    ) -> Result<Response<pb::AboutReply>, Status> {
+        self.browser.about(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn sizes(
+        &self,
+        request: Request<pb::SizesRequest>,
+    ) -> Result<Response<pb::SizesReply>, Status> {
+        self.browser.sizes(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn children(
+        &self,
+        request: Request<pb::ChildrenRequest>,
+    ) -> Result<Response<pb::ChildrenReply>, Status> {
+        self.browser.children(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn changes(
+        &self,
+        request: Request<pb::ChangesRequest>,
+    ) -> Result<Response<pb::ChangesReply>, Status> {
+        self.browser.changes(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn leases(
+        &self,
+        request: Request<pb::LeasesRequest>,
+    ) -> Result<Response<pb::LeasesReply>, Status> {
+        self.browser.leases(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
+    }
+}
+
+/// A number of a request, in which zero means the default.
+fn within(asked: u32, (default, max): (u32, u32)) -> u32 {
+    if asked == 0 { default } else { asked.min(max) }
+}

@@ -1,0 +1,183 @@
+//! Collects what one call does, without passing anything down to the code that does it.
+//!
+//! While a [`Tally`] polls the future of its call, the functions of this module write to it through a variable of the
+//! thread. At other times they have no effect. They read no clock: the tally does, when the call is woken, and counts the
+//! time for the step in which the call was suspended.
+
+use std::cell::Cell;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::time::Instant;
+
+use super::micros;
+use crate::ledger::{Charge, Prefix, Step, Steps};
+
+thread_local! {
+    static MARKS: Cell<Marks> = const { Cell::new(Marks::NONE) };
+    static PREFIX: Cell<Option<Prefix>> = const { Cell::new(None) };
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Marks {
+    step: Step,
+    keys: u64,
+    bytes_in: u64,
+    /// Whether the call has set `PREFIX`.
+    names_prefix: bool,
+}
+
+impl Marks {
+    const NONE: Self = Self { step: Step::Processing, keys: 0, bytes_in: 0, names_prefix: false };
+}
+
+#[inline]
+fn mark(change: impl FnOnce(&mut Marks)) {
+    let mut marks = MARKS.get();
+    change(&mut marks);
+    MARKS.set(marks);
+}
+
+/// The running call is in this step until the result is dropped.
+#[inline]
+pub fn during(step: Step) -> During {
+    let before = MARKS.get().step;
+    mark(|marks| marks.step = step);
+    During { before }
+}
+
+/// Ends a step when it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct During {
+    before: Step,
+}
+
+impl Drop for During {
+    #[inline]
+    fn drop(&mut self) {
+        mark(|marks| marks.step = self.before);
+    }
+}
+
+/// The running call has visited so many keys.
+#[inline]
+pub fn visited(keys: u64) {
+    mark(|marks| marks.keys = marks.keys.saturating_add(keys));
+}
+
+/// So many bytes of the running call's request have arrived.
+#[inline]
+pub fn received(bytes: u64) {
+    mark(|marks| marks.bytes_in = marks.bytes_in.saturating_add(bytes));
+}
+
+/// The running call is about this key.
+#[inline]
+pub fn about(key: &[u8]) {
+    PREFIX.set(Some(Prefix::of(key)));
+    mark(|marks| marks.names_prefix = true);
+}
+
+/// What a call has done so far.
+#[derive(Debug)]
+pub struct Tally {
+    marks: Marks,
+    prefix: Option<Prefix>,
+    steps: Steps,
+    /// The time up to this moment is in `steps`.
+    since: Instant,
+    is_suspended: bool,
+}
+
+impl Tally {
+    /// The tally of a call that began at this time.
+    #[must_use]
+    pub fn new(begun: Instant) -> Self {
+        let (marks, steps) = (Marks::NONE, Steps::default());
+        Self { marks, prefix: None, steps, since: begun, is_suspended: false }
+    }
+
+    /// Polls a future of the call.
+    pub fn poll<F: Future>(
+        &mut self,
+        future: Pin<&mut F>,
+        context: &mut Context<'_>,
+    ) -> Poll<F::Output> {
+        if self.is_suspended {
+            self.lap(Instant::now());
+        }
+        let outer = MARKS.replace(self.marks);
+        let polled = future.poll(context);
+        self.marks = MARKS.replace(outer);
+        if std::mem::take(&mut self.marks.names_prefix) {
+            self.prefix = PREFIX.get();
+        }
+        self.is_suspended = polled.is_pending();
+        polled
+    }
+
+    /// Notes that the response is ready, and only has to be sent.
+    pub fn responded(&mut self) {
+        self.lap(Instant::now());
+        self.marks.step = Step::Sending;
+    }
+
+    /// Counts the time up to now for the present step.
+    pub fn lap(&mut self, now: Instant) {
+        self.steps.add(self.marks.step, micros(now.saturating_duration_since(self.since)));
+        self.since = now;
+    }
+
+    /// The prefix of the key that the call is about.
+    #[must_use]
+    pub fn prefix(&self) -> Option<&Prefix> {
+        self.prefix.as_ref()
+    }
+
+    /// Takes out all that was counted since the last time.
+    pub fn take(&mut self) -> (Charge, Steps) {
+        let steps = std::mem::take(&mut self.steps);
+        let keys = std::mem::take(&mut self.marks.keys);
+        let bytes_in = std::mem::take(&mut self.marks.bytes_in);
+        (Charge { keys, bytes_in, waiting_us: steps.waiting_us(), ..Charge::default() }, steps)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_on_one_thread_keep_their_own_steps() {
+        let call = async |key: &[u8], step, ms| {
+            let mut tally = Tally::new(Instant::now());
+            let mut work = pin!(async {
+                about(key);
+                visited(ms);
+                let committing = during(Step::Commit);
+                let waiting = during(step);
+                sleep(Duration::from_millis(ms)).await;
+                drop(waiting);
+                sleep(Duration::from_millis(2)).await;
+                drop(committing);
+                sleep(Duration::from_millis(1)).await;
+                visited(1);
+            });
+            poll_fn(|context| tally.poll(work.as_mut(), context)).await;
+            assert_eq!(tally.prefix(), Some(&Prefix::of(key)));
+            let (charge, steps) = tally.take();
+            (charge.keys, charge.waiting_us, steps.named().collect::<Vec<_>>())
+        };
+        let (one, other) = tokio::join!(call(b"a/1", Step::Turn, 30), call(b"b/1", Step::Login, 7));
+        let steps = |first| vec![first, ("commit and apply", 2000), ("processing", 1000)];
+        assert_eq!(one, (31, 30_000, steps(("waiting for its turn", 30_000))));
+        assert_eq!(other, (8, 0, steps(("login", 7000))));
+    }
+}
