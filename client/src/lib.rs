@@ -69,7 +69,7 @@ pub use tonic::Code;
 
 pub use crate::balance::endpoint_url;
 pub use crate::cache::{Cache, Change};
-pub use crate::client::Client;
+pub use crate::client::{Client, ReadingChannel};
 pub use crate::error::Error;
 pub use crate::etcd_error::EtcdError;
 pub use crate::hub::{Update, WatchEnd};

@@ -1,11 +1,13 @@
 //! Members as real processes with faults: killed, frozen, damaged, started wrongly, left alone.
 
+mod accounting;
 mod away;
 mod backup;
 mod backups;
 mod bounds;
 mod certificates;
 mod compression;
+mod console;
 mod diverged;
 mod fatal;
 mod hazards;

@@ -47,6 +47,8 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("server/cluster", &[]),
+    ("server/inspect", &["kvd-proto"]),
+    ("server/console", &["kvd-inspect", "kvd-proto"]),
     (
         "server/tools",
         &[
@@ -65,6 +67,7 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
         &[
             "kvd-backup",
             "kvd-config",
+            "kvd-console",
             "kvd-core",
             "kvd-etcd-files",
             "kvd-member",
@@ -84,8 +87,10 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
             "kvd-backup",
             "kvd-client",
             "kvd-config",
+            "kvd-console",
             "kvd-core",
             "kvd-etcd-files",
+            "kvd-inspect",
             "kvd-proto",
             "kvd-tls",
         ],
@@ -99,10 +104,17 @@ const NAMED_ONLY_IN: &[(&str, &str)] = &[
     ("opentelemetry", "server/telemetry/src/traces/"),
 ];
 
-/// The modules of etcd's messages, and where the server may name them. `kvd demo` may, because it is a client.
+/// The modules of etcd's messages, and where the server may name them. The console and `kvd demo` may,
+/// because they are clients.
 const ETCDS_MESSAGES: &[&str] = &["etcdserverpb", "mvccpb", "v3electionpb", "v3lockpb"];
-const MESSAGES_SEEN_BY: &[&str] =
-    &["server/etcd-files/", "server/src/service/", "server/src/http/", "server/tools/src/demo"];
+const MESSAGES_SEEN_BY: &[&str] = &[
+    "server/console/",
+    "server/etcd-files/",
+    "server/inspect/",
+    "server/src/service/",
+    "server/src/http/",
+    "server/tools/src/demo",
+];
 
 /// How many dependencies may share one comment.
 const GROUP_MAX: usize = 6;

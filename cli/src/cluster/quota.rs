@@ -8,12 +8,12 @@ use kvd_client::proto::quota::scope::Of;
 use kvd_client::proto::quota::{self as pb, QuotaListRequest, QuotaRemoveRequest, QuotaSetRequest};
 use kvd_client::{Code, Error};
 use kvd_core::command::UNLIMITED;
+use kvd_inspect::quota::{name, named};
 use serde_json::{Value, json};
 
 use crate::command::{DryRun, Needs, Run, bytes_of, no_dry_run};
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::quota::{name, named};
 use crate::output::{Columns, Format, OWN_FORMATS, Outcome, line, own_json, size};
 
 /// Limit the bytes, keys and writes of a prefix or a user

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
+use kvd_inspect::survey::{Row, State, View, name};
 use tokio::time::{Instant, sleep};
 
 use crate::command::{DryRun, Needs, Run};
@@ -13,7 +14,7 @@ use crate::failure::Failure;
 use crate::global::{Global, bounded};
 use crate::output::progress::note;
 use crate::output::{Format, Outcome, terminal};
-use crate::survey::{Reader, Row, State, View, name};
+use crate::survey::Reader;
 
 /// Log entries that a member may lack when the next one stops. It gets them within a moment.
 const BEHIND_MAX: u64 = 1000;

@@ -153,6 +153,14 @@ mod tests {
     }
 
     #[test]
+    fn a_new_command_takes_no_abbreviation_away() {
+        let program = family("");
+        let meant =
+            ["con", "cont", "cons"].map(|it| program.find_subcommand(it).map(Command::get_name));
+        assert_eq!(meant, ["context", "context", "console"].map(Some));
+    }
+
+    #[test]
     fn nothing_else_leads_to_destruction() {
         for (name, shortest) in SHORTEST {
             for command in family(name).get_subcommands() {

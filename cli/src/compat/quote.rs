@@ -1,48 +1,7 @@
 //! Formats and parses bytes like Go programs: `%q`, `%x` and base64.
 
-use std::fmt::Write;
-
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-
-/// Quotes the bytes, with escapes for characters that are not printable.
-pub(crate) fn quote(bytes: &[u8]) -> String {
-    let mut quoted = String::from("\"");
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            push_quoted(&mut quoted, character);
-        }
-        for byte in chunk.invalid() {
-            push_hex(&mut quoted, *byte);
-        }
-    }
-    quoted.push('"');
-    quoted
-}
-
-/// Escapes characters that cannot be printed, except those in `kept`. Quotes and backslashes stay as they are.
-pub(crate) fn escape(bytes: &[u8], kept: &[char]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if matches!(character, '"' | '\\') || kept.contains(&character) {
-                text.push(character);
-            } else {
-                push_quoted(&mut text, character);
-            }
-        }
-        chunk.invalid().iter().for_each(|byte| push_hex(&mut text, *byte));
-    }
-    text
-}
-
-/// Every byte as `\xNN`: etcdctl's `--hex`.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let mut hex = String::with_capacity(4 * bytes.len());
-    for byte in bytes {
-        push_hex(&mut hex, *byte);
-    }
-    hex
-}
+pub(crate) use kvd_inspect::text::{escape, hex, is_printable, quote};
 
 /// Base64 with padding, as JSON carries bytes.
 pub(crate) fn base64(bytes: &[u8]) -> String {
@@ -109,60 +68,11 @@ fn unquote_number<'a>(escape: u8, rest: &'a [u8], bytes: &mut Vec<u8>) -> Option
     Some(after)
 }
 
-/// Adds a character as [`quote`] writes it.
-fn push_quoted(quoted: &mut String, character: char) {
-    match character {
-        '"' => quoted.push_str("\\\""),
-        '\\' => quoted.push_str("\\\\"),
-        '\u{7}' => quoted.push_str("\\a"),
-        '\u{8}' => quoted.push_str("\\b"),
-        '\u{c}' => quoted.push_str("\\f"),
-        '\n' => quoted.push_str("\\n"),
-        '\r' => quoted.push_str("\\r"),
-        '\t' => quoted.push_str("\\t"),
-        '\u{b}' => quoted.push_str("\\v"),
-        _ if is_printable(character) => quoted.push(character),
-        _ => {
-            let value = u32::from(character);
-            let written = match value {
-                0..0x80 => write!(quoted, "\\x{value:02x}"),
-                0x80..0x10000 => write!(quoted, "\\u{value:04x}"),
-                _ => write!(quoted, "\\U{value:08x}"),
-            };
-            written.expect("writing to a string does not fail");
-        }
-    }
-}
-
-/// The standard library agrees with Go on which characters are printable, except for combining marks: it escapes them
-/// only at the beginning of a string.
-pub(crate) fn is_printable(character: char) -> bool {
-    match character.is_ascii() {
-        true => !character.is_ascii_control(),
-        false => format!("a{character}").escape_debug().count() == 2,
-    }
-}
-
-/// Adds a byte as `\xNN`.
-fn push_hex(text: &mut String, byte: u8) {
-    write!(text, "\\x{byte:02x}").expect("writing to a string does not fail");
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    #[test]
-    fn quotes_as_go_does() {
-        assert_eq!(quote(b"\x80\x01\"\\x'\n"), r#""\x80\x01\"\\x'\n""#);
-        assert_eq!(
-            quote("é\u{301}\u{a0}\u{200b}\u{7f}世".as_bytes()),
-            "\"é\u{301}\\u00a0\\u200b\\x7f世\""
-        );
-        assert_eq!(hex(b"a "), r"\x61\x20");
-    }
 
     #[test]
     fn encodes_base64() {

@@ -1,16 +1,14 @@
 //! `doctor`: what endangers a cluster, and the command that helps.
 
-mod backups;
 mod clusters;
 mod entrances;
-mod leadership;
 mod members;
 mod network;
-mod quotas;
 
 use std::path::PathBuf;
 
 use clap::Args;
+use kvd_inspect::doctor::{Finding, advice, problem};
 use serde_json::json;
 
 use crate::command::{DryRun, Needs, Run};
@@ -38,15 +36,6 @@ pub(crate) struct Doctor {
     /// Optional description of the cluster, in YAML, as for `generate`
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-}
-
-/// A finding.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Finding {
-    /// Whether it needs attention soon. The rest is advice.
-    is_problem: bool,
-    what: String,
-    remedy: String,
 }
 
 impl Run for Doctor {
@@ -94,10 +83,20 @@ fn json(findings: &[Finding]) -> String {
     own_json::line(&json!({ "findings": findings.iter().map(finding).collect::<Vec<_>>() }))
 }
 
-fn problem(what: String, remedy: impl Into<String>) -> Finding {
-    Finding { is_problem: true, what, remedy: remedy.into() }
-}
+#[cfg(test)]
+mod tests {
+    use kvd_backup::Step;
+    use kvd_inspect::survey::BACKUP_STEPS;
 
-fn advice(what: String, remedy: impl Into<String>) -> Finding {
-    Finding { is_problem: false, what, remedy: remedy.into() }
+    use super::*;
+
+    #[test]
+    fn no_finding_is_said_in_words() {
+        assert_eq!(text(&[]), "nothing endangers this cluster\n");
+    }
+
+    #[test]
+    fn every_step_of_a_backup_is_examined() {
+        assert_eq!(Step::ALL.map(Step::name), BACKUP_STEPS);
+    }
 }

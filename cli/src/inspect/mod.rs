@@ -2,8 +2,10 @@
 
 mod check;
 mod clock;
+mod console;
 mod doctor;
 mod endpoint;
+mod insight;
 mod top;
 mod trace;
 
@@ -14,6 +16,7 @@ pub(crate) const FAMILY: Family = Family {
     commands: &[
         Entry::new::<endpoint::Endpoint>("endpoint"),
         Entry::new::<top::Top>("top"),
+        Entry::new::<console::Console>("console"),
         Entry::new::<doctor::Doctor>("doctor"),
         Entry::new::<trace::Trace>("trace"),
         Entry::new::<check::Check>("check"),

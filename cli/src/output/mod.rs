@@ -4,17 +4,17 @@
 pub(crate) mod fields;
 mod format;
 pub(crate) mod json;
-mod kubernetes;
 pub(crate) mod own_json;
 pub(crate) mod progress;
 pub(crate) mod question;
-pub(crate) mod quota;
-pub(crate) mod shell;
 mod shown;
 mod table;
 pub(crate) mod terminal;
 
 use std::io::{self, Write};
+
+pub(crate) use kvd_inspect::shell;
+pub(crate) use kvd_inspect::text::size;
 
 pub(crate) use self::format::{
     ALL_FORMATS, CHANGE_FORMATS, Format, LIST_FORMATS, MESSAGE_FORMATS, OWN_FORMATS, Printer,
@@ -72,54 +72,5 @@ pub(crate) fn raw(bytes: &[u8]) -> Result<(), Failure> {
     match aside(|| stdout.write_all(bytes).and_then(|()| stdout.flush())) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Failure::reader_gone()),
         written => Ok(written?),
-    }
-}
-
-/// A size for people: two digits and the unit, with steps of 1000.
-pub(crate) fn size(bytes: i64) -> String {
-    const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
-    let bytes = u64::try_from(bytes).unwrap_or(0);
-    if bytes < 1000 {
-        return format!("{bytes} B");
-    }
-    let mut unit_bytes = 1000_u128;
-    let mut at = 0;
-    while u128::from(bytes) >= unit_bytes * 1000 && at + 1 < UNITS.len() {
-        unit_bytes *= 1000;
-        at += 1;
-    }
-    let tenths = (u128::from(bytes) * 10 + unit_bytes / 2) / unit_bytes;
-    if tenths < 100 {
-        return format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[at]);
-    }
-    // Rounded twice, to tenths and then to integers, half to even, like the library that etcdctl uses.
-    let whole = match tenths % 10 {
-        0..5 => tenths / 10,
-        5 => tenths / 10 + tenths / 10 % 2,
-        _ => tenths / 10 + 1,
-    };
-    format!("{whole} {}", UNITS[at])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_have_two_digits() {
-        let sizes = [
-            (0, "0 B"),
-            (999, "999 B"),
-            (1000, "1.0 kB"),
-            (8192, "8.2 kB"),
-            (20480, "20 kB"),
-            (24576, "25 kB"),
-            (2_147_483_648, "2.1 GB"),
-            (i64::MAX, "9.2 EB"),
-            (-1, "0 B"),
-        ];
-        for (bytes, text) in sizes {
-            assert_eq!(size(bytes), text);
-        }
     }
 }

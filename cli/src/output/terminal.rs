@@ -8,7 +8,10 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal as _};
 use std::sync::LazyLock;
 
-use super::{kubernetes, size};
+use kvd_inspect::kubernetes;
+pub(crate) use kvd_inspect::text::key;
+
+use super::size;
 use crate::compat::name::Name;
 use crate::compat::quote::{escape, is_printable};
 
@@ -54,11 +57,6 @@ pub(super) fn escape_json(json: &str, is_chosen: impl Fn(char) -> bool) -> Strin
         }
     }
     text
-}
-
-/// A key, on one line.
-pub(crate) fn key(key: &[u8]) -> String {
-    escape(key, &[])
 }
 
 /// A value, which may have several lines.

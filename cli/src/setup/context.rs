@@ -17,6 +17,8 @@ use crate::output::{Outcome, shell};
 /// $XDG_CONFIG_HOME/kvctl/config.yaml, or ~/.config/kvctl/config.yaml, readable only for you.
 #[derive(Args)]
 #[command(
+    // Earlier releases had no `console`, so scripts may use this abbreviation.
+    alias = "con",
     disable_help_subcommand = true,
     after_help = "\
 Examples:

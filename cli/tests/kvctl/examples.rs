@@ -26,6 +26,7 @@ use crate::support::{KVCTL, Single, bare, flags, works};
 const LASTING: &[(&str, &str)] = &[
     ("kvctl watch ", "kvctl put /config/color blue && grep blue $SHOWN"),
     ("kvctl lease keep-alive ", "grep 'keepalived with TTL' $SHOWN"),
+    ("kvctl console", "grep '/console/#key=' $SHOWN"),
     ("kvctl elect ", "grep $HOSTNAME $SHOWN"),
     (
         "kvctl make-mirror 10.0.0.7:2379",

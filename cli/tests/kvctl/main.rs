@@ -12,6 +12,7 @@ mod golden;
 mod guarded;
 mod held;
 mod holder;
+mod insight;
 mod mirror;
 mod mistakes;
 mod moments;

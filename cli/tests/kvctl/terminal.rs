@@ -185,6 +185,21 @@ fn shows_members(server: &Program) -> Result<()> {
 }
 
 #[test]
+fn top_by_keeps_its_last_ranking_while_the_cluster_is_down() -> Result<()> {
+    let mut cluster = start_of(&Program::kvd()?, 1)?;
+    let terminal = Terminal::open(&cluster.endpoints())?;
+    terminal.run("kvctl top --by prefix --over 1h --command-timeout 5s --interval 200ms")?;
+    terminal.wait("the titles", |screen| screen.contains("REQUESTS/S"))?;
+    kvctl(&cluster, "put /a/b/c x")?;
+    terminal.wait("the new prefix", |screen| screen.contains("\n/a/b/  "))?;
+    cluster.member(0).kill()?;
+    let screen = terminal.wait("the reason", |screen| screen.contains("this is out of date: "))?;
+    assert!(screen.contains("\n/a/b/  "), "{screen}");
+    terminal.press("q")?;
+    terminal.end().map(drop)
+}
+
+#[test]
 fn bash_completes_commands_and_flags() -> Result<()> {
     let terminal = Terminal::open(&[])?;
     terminal.run("source <(kvctl completion bash)")?;

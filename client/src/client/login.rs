@@ -19,7 +19,7 @@ use crate::etcd_error::EtcdError;
 use crate::options::Credentials;
 
 /// The header with the token.
-const TOKEN: &str = "token";
+pub(super) const TOKEN: &str = "token";
 
 /// A request without the deadline of `request`, but as the same user: a stream outlives the call that opens it.
 pub(crate) fn without_deadline<T, U>(request: &Request<T>, message: U) -> Request<U> {

@@ -5,6 +5,7 @@
 mod attempts;
 mod login;
 mod once;
+mod reading;
 mod refresh;
 
 use std::fmt;
@@ -17,6 +18,7 @@ use tonic::transport::Channel;
 pub(crate) use self::attempts::Call;
 pub(crate) use self::login::{Login, without_deadline};
 use self::once::Sessions;
+pub use self::reading::ReadingChannel;
 use crate::balance::{Balance, Endpoint};
 use crate::discover;
 use crate::error::Error;
@@ -123,7 +125,8 @@ impl Client {
     }
 
     /// The channel that the next call would use, for gRPC services that this library does not wrap. Calls on this
-    /// channel do not fail over to another endpoint. If the endpoint has a path, the caller must add it.
+    /// channel do not fail over to another endpoint. If the endpoint has a path, the caller must add it. For
+    /// reads, [`Client::reading_channel`] does both.
     pub fn channel(&self) -> Channel {
         self.balance.pick().0.channel().channel
     }

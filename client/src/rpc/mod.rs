@@ -2,6 +2,7 @@
 
 mod auth;
 mod cluster;
+mod insight;
 mod kv;
 mod lease;
 mod maintenance;

@@ -8,6 +8,7 @@ mod args;
 mod auth;
 mod backup;
 mod compaction;
+mod console;
 mod duration;
 mod env;
 mod file;
@@ -108,6 +109,8 @@ pub struct Config {
     pub cors: String,
     /// Host names accepted in HTTP requests, separated by commas.
     pub host_whitelist: String,
+    /// The host names under which the console answers besides `localhost` and IP addresses; `None` if it is off.
+    pub console_hosts: Option<Vec<String>>,
     /// Whether other processes may listen on the same ports.
     pub reuse_port: bool,
     /// Whether the process's memory is locked, so that it is never swapped out.

@@ -9,7 +9,7 @@ use super::args::Given;
 use super::flags::{self, Flag, Role};
 use super::{
     ClusterState, Config, ConfigError, Connections, TlsConfig, Url, Warning, auth, backup,
-    compaction, duration, founding, gates, log, shared, tls, topology, traces, url,
+    compaction, console, duration, founding, gates, log, shared, tls, topology, traces, url,
 };
 
 /// Maximum election timeout in milliseconds, as in etcd (server/embed/config.go).
@@ -69,6 +69,7 @@ pub(crate) fn config(
         grpc_gateway: given.bool("enable-grpc-gateway"),
         cors: given.text("cors").to_owned(),
         host_whitelist: given.text("host-whitelist").to_owned(),
+        console_hosts: None,
         reuse_port: given.bool("socket-reuse-port"),
         lock_memory: given.bool("memory-mlock"),
         slow_apply: duration_or(given, "warning-apply-duration", Duration::from_millis(100))?,
@@ -100,6 +101,7 @@ pub(crate) fn config(
     };
     check_times(&config)?;
     tls::add(given, &mut config)?;
+    config.console_hosts = console::read(given.text("console"), &config)?;
     Ok(config)
 }
 

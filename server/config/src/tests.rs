@@ -10,7 +10,10 @@ fn args(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-fn parse_with(line: &str, environment: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
+pub(crate) fn parse_with(
+    line: &str,
+    environment: &[(&str, &str)],
+) -> Result<Invocation, ConfigError> {
     let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
     parse("/usr/bin/kvd", &args(line), environment, read_file)
 }

@@ -1,6 +1,7 @@
-//! HTTP besides gRPC: health, version, metrics and the JSON gateway.
+//! HTTP besides gRPC: health, version, metrics, the JSON gateway and the console.
 
 mod access;
+mod console;
 mod gateway;
 mod health;
 mod metrics;
@@ -19,9 +20,11 @@ use axum::routing::get;
 use http::header::{ALLOW, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, StatusCode};
 use kvd_member::node::Node;
+use kvd_net::Client;
 use kvd_telemetry::metrics::Metrics;
 
 pub use self::access::Access;
+pub use self::console::console;
 use crate::grpc::limits::{GRPC_OVERHEAD_BYTES, txn_parts_max};
 use crate::grpc::request_message::Intake;
 
@@ -62,6 +65,11 @@ pub fn router(
         .layer(from_fn_with_state(access, access::control))
 }
 
+/// The client of an HTTP request, for the gRPC calls that are made for it. As in etcd, its certificate names no user here.
+fn without_certificate(client: &Client) -> Arc<Client> {
+    Arc::new(Client { common_name: None, ..client.clone() })
+}
+
 /// Redirects `//health` to `/health` like Go's server, because clients append paths to base URLs that end with a slash.
 async fn with_single_slashes(request: Request, next: Next) -> Response {
     let uri = request.uri();
@@ -94,7 +102,7 @@ pub async fn is_alive(node: &Node) -> bool {
 /// The routes of metrics URLs.
 pub fn metrics_router(node: Arc<Node>, metrics: Arc<Metrics>) -> Router {
     let routes = shared_routes().with_state(Member { node, metrics }).fallback(not_found);
-    routes.layer(from_fn(with_single_slashes))
+    routes.layer(from_fn(with_single_slashes)).layer(axum::Extension(metrics::MetricsPort))
 }
 
 fn shared_routes() -> Router<Member> {

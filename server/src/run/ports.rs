@@ -168,8 +168,12 @@ impl Routers {
             shutdown.clone(),
             seed,
             |grpc| {
-                let grpc = config.grpc_gateway.then_some(grpc);
-                plain = http::router(Arc::clone(node), Arc::clone(metrics), access, grpc);
+                let gateway = config.grpc_gateway.then(|| grpc.clone());
+                plain = http::router(Arc::clone(node), Arc::clone(metrics), access, gateway);
+                // Added afterwards, because --cors must not open the console to other sites.
+                if let Some(hosts) = &config.console_hosts {
+                    plain = plain.clone().merge(http::console(grpc, hosts.clone()));
+                }
                 if has_plain_ports { http::nothing() } else { plain.clone() }
             },
         );

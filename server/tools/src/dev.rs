@@ -126,8 +126,13 @@ async fn announce(members: &[Member], data: &str, variables: &str) {
     }
     let urls: Vec<&str> = members.iter().map(Member::client_url).collect();
     let urls = urls.join(",");
+    // A browser lacks the client certificate that a cluster with TLS asks for.
+    let console = match members.first().map(Member::client_url) {
+        Some(url) if url.starts_with("http://") => format!("{url}/console/"),
+        _ => "run `kvctl console` with the variables below".to_owned(),
+    };
     say(&format!(
-        "{text}{data}\nCtrl-C ends all members\n\nexport ETCDCTL_ENDPOINTS={urls}\n{variables}"
+        "{text}console: {console}\n{data}\nCtrl-C ends all members\n\nexport ETCDCTL_ENDPOINTS={urls}\n{variables}"
     ));
 }
 

@@ -60,7 +60,7 @@ async fn memory_bytes(global: &Global, client: &Client) -> Option<f64> {
     let text =
         timeout(PATIENCE, metrics::read(&global.encryption, &client, endpoint)).await.ok()?.ok()?;
     // No process has no memory.
-    metrics::value(&text, METRIC).filter(|bytes| *bytes > 0.0)
+    kvd_inspect::metrics::value(&text, METRIC).filter(|bytes| *bytes > 0.0)
 }
 
 fn writes(size: Size) -> u64 {

@@ -1,6 +1,9 @@
 //! `top`: the state of all members on one screen. It reads only what etcd serves too: the list of members, their status,
-//! and their metrics.
+//! and their metrics. With `--by`, it shows the causes of the load instead.
 
+mod json;
+mod lines;
+mod load;
 mod screen;
 mod text;
 
@@ -8,16 +11,18 @@ use std::io::{IsTerminal as _, stdin, stdout};
 use std::pin::pin;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, value_parser};
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt as _};
+use kvd_inspect::survey::View;
 use tokio::time::{MissedTickBehavior, interval};
 
+use self::load::{By, LOADS_MAX};
 use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
 use crate::global::{Global, bounded};
 use crate::output::{Format, Outcome, own_json};
-use crate::survey::{Reader, View};
+use crate::survey::Reader;
 use crate::system::Signals;
 
 /// Members need time to answer, too.
@@ -28,18 +33,37 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Above the members are the leader, alarms, and why members do not respond. BEHIND counts the log entries that a member
 /// does not know yet, FSYNC P99 is the 99th percentile of the recent fsync latency of the WAL. Columns stay empty if
 /// a member does not serve /metrics. `q`, Esc or Ctrl-C ends the command.
+///
+/// With --by, it ranks the clients or the key prefixes by the load that they cause on all members, and lists the slowest
+/// requests of the last minutes with their steps. A client is a user, a certificate and an address; a prefix is the first
+/// two directories of a key. SHARE is the part of the total cost, which counts bytes, requests, keys and watches.
+/// WAITING/S is the time per second that requests waited for their turn or for memory. By prefix, the largest prefixes are
+/// listed too, even without load; HISTORY is the part that a compaction would free. --by needs kvd, and the role root if
+/// authentication is on, but no quorum.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   kvctl top
-  kvctl top --once -o json")]
+  kvctl top --once -o json
+  kvctl top --by client
+  kvctl top --by prefix --over 10m --limit 30")]
 pub(crate) struct Top {
-    /// Print the state once, with the rates of one interval; the default if there is no terminal
+    /// Print the state once, with the rates of one interval or of --over; the default if there is no terminal
     #[arg(long)]
     once: bool,
     /// Interval between two polls
     #[arg(long, value_name = "DURATION", default_value = "2s")]
     interval: String,
+    /// Rank the causes of the load: `client` or `prefix`
+    #[arg(long, value_name = "SUBJECT", hide_possible_values = true)]
+    by: Option<By>,
+    /// Time that --by looks back, from 1s to 1h
+    #[arg(long, value_name = "DURATION", default_value = "5s", requires = "by")]
+    over: String,
+    /// Number of rows of --by, at most 100; up to as many large prefixes are added
+    #[arg(long, value_name = "N", default_value = "10", requires = "by")]
+    #[arg(value_parser = value_parser!(u32).range(1..=i64::from(LOADS_MAX)))]
+    limit: u32,
 }
 
 impl Run for Top {
@@ -53,7 +77,18 @@ impl Run for Top {
             return Err(Failure::bad_args(format!("--interval must be at least {INTERVAL_MIN:?}")));
         }
         let has_screen = stdin().is_terminal() && stdout().is_terminal();
-        if self.once || global.printer.format != Format::Simple || !has_screen {
+        let is_once = self.once || global.printer.format != Format::Simple || !has_screen;
+        if let Some(by) = self.by {
+            let reader = load::Reader::new(global, by, &self.over, self.limit)?;
+            // Before the screen opens, so that an error stays visible.
+            let first = Box::pin(global.explained(reader.read())).await?;
+            if is_once {
+                return Ok(Outcome::printed(load::printed(&first, global.printer.format)));
+            }
+            Box::pin(screen::show(reader.pages(first, pause), &mut Signals::new()?)).await?;
+            return Ok(Outcome::printed(""));
+        }
+        if is_once {
             return once(global, views(Reader::new(global)?, pause)).await;
         }
         let mut signals = Signals::new()?;
@@ -82,8 +117,8 @@ async fn once(global: &Global, views: impl Stream<Item = View>) -> Result<Outcom
         view = views.next().await.unwrap_or(view);
     }
     let printed = match global.printer.format {
-        Format::Own => own_json::line(&view.json()),
-        _ => text::lines(&view).into_iter().map(|line| line.text + "\n").collect(),
+        Format::Own => own_json::line(&json::state(&view)),
+        _ => lines::printed(text::lines(&view)),
     };
     match view.has_answer() {
         true => Ok(Outcome::printed(printed)),

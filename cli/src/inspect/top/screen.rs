@@ -12,9 +12,8 @@ use crossterm::terminal::{
 };
 use crossterm::{execute, queue};
 use futures_util::{Stream, StreamExt as _};
-use unicode_width::UnicodeWidthChar as _;
 
-use super::text::{Line, Tone};
+use super::lines::{Line, Tone, cut};
 use crate::system::Signals;
 
 /// The terminal while it shows the screen. It becomes as it was when this is dropped.
@@ -91,27 +90,9 @@ fn draw(to: &mut impl Write, page: &[Line], width: u16, height: u16) -> io::Resu
     to.flush()
 }
 
-/// The beginning of a text, as far as it fits into these columns.
-fn cut(text: &str, columns: usize) -> &str {
-    let mut used = 0;
-    let end = text.char_indices().find(|(_, character)| {
-        used += character.width().unwrap_or(0);
-        used > columns
-    });
-    &text[..end.map_or(text.len(), |(at, _)| at)]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_wide_character_is_not_halved() {
-        assert_eq!(
-            [0, 1, 2, 3, 9].map(|columns| cut("a中b", columns)),
-            ["", "a", "a", "a中", "a中b"]
-        );
-    }
 
     #[test]
     fn a_window_of_any_size_gets_what_fits() {

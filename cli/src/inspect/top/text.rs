@@ -1,27 +1,11 @@
 //! The state of the cluster as lines for people; pure.
 
-use unicode_width::UnicodeWidthStr as _;
+use kvd_inspect::survey::{Row, State, View, name};
 
+use super::lines::{Column, Line, Tone, line, table};
 use crate::output::{size, terminal};
-use crate::survey::{Row, State, View, name};
 
-/// A line for people.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line {
-    pub(super) text: String,
-    pub(super) tone: Tone,
-}
-
-/// How a line looks on the screen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tone {
-    Plain,
-    Title,
-    Alert,
-}
-
-/// The titles of the columns, and whether their cells are text, which begins at the left.
-const COLUMNS: [(&str, bool); 11] = [
+const COLUMNS: [Column; 11] = [
     ("NAME", true),
     ("ENDPOINT", true),
     ("PART", true),
@@ -40,25 +24,9 @@ pub(super) fn lines(view: &View) -> Vec<Line> {
     let mut lines = vec![line(Tone::Plain, summary(view))];
     lines.extend(alerts(view).map(|text| line(Tone::Alert, text)));
     lines.push(line(Tone::Plain, String::new()));
-    let titles = COLUMNS.map(|(title, _)| title.to_owned());
-    let rows = view.rows.iter().map(cells);
-    let table: Vec<_> = std::iter::once(titles).chain(rows).collect();
-    let widths: Vec<usize> = (0..COLUMNS.len())
-        .map(|at| table.iter().map(|row| row[at].width()).max().unwrap_or(0))
-        .collect();
-    for (at, row) in table.iter().enumerate() {
-        let tone = match at.checked_sub(1).map(|at| &view.rows[at].state) {
-            None => Tone::Title,
-            Some(Ok(_)) => Tone::Plain,
-            Some(Err(_)) => Tone::Alert,
-        };
-        lines.push(line(tone, aligned(row, &widths)));
-    }
+    let tone = |row: &Row| if row.state.is_ok() { Tone::Plain } else { Tone::Alert };
+    lines.extend(table(&COLUMNS, view.rows.iter().map(|row| (tone(row), cells(row).into()))));
     lines
-}
-
-fn line(tone: Tone, text: String) -> Line {
-    Line { text, tone }
 }
 
 fn summary(view: &View) -> String {
@@ -115,20 +83,10 @@ fn figures(state: &State) -> [String; COLUMNS.len() - 2] {
     ]
 }
 
-fn aligned(row: &[String], widths: &[usize]) -> String {
-    let mut text = String::new();
-    for ((cell, width), (_, is_text)) in row.iter().zip(widths).zip(COLUMNS) {
-        let blanks = " ".repeat(width.saturating_sub(cell.width()));
-        let (before, after) = if is_text { ("", &*blanks) } else { (&*blanks, "") };
-        text.extend([before, cell, after, "  "]);
-    }
-    text.trim_end().to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::view::tests::{after, before};
+    use crate::inspect::top::json::tests::{after, before};
 
     #[test]
     fn people_see_what_is_wrong_first() {

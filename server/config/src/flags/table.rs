@@ -107,6 +107,12 @@ pub(crate) const SERVED: &[Flag] = &[
         "",
         "Networks that clients may connect from, as `10.0.0.0/8,…`, besides this host; by default any.",
     ),
+    own(
+        "console",
+        Kind::Text,
+        "auto",
+        "Serve the console under /console/: `on`, `off`, or `auto` for on if the member listens for clients only on loopback.",
+    ),
     served(
         "auth-token",
         Kind::Text,

@@ -14,6 +14,7 @@ use kvd_net::Client;
 use tonic::Status;
 use tower::ServiceExt;
 
+use crate::http::without_certificate;
 use crate::service::entrance::Entrance;
 
 /// Prefix of HTTP headers that carry gRPC metadata, in requests and answers.
@@ -50,9 +51,7 @@ impl Call {
             path.parse().map_err(|_unparsable| Status::internal("no path of a call"))?;
         *request.headers_mut() = metadata(&head.headers);
         if let Some(client) = head.extensions.get::<Arc<Client>>() {
-            // As in etcd, its certificate names no user here.
-            let client = Client { common_name: None, ..Client::clone(client) };
-            request.extensions_mut().insert(Arc::new(client));
+            request.extensions_mut().insert(without_certificate(client));
         }
         if let Some(entrance) = head.extensions.get::<Entrance>() {
             request.extensions_mut().insert(entrance.clone());

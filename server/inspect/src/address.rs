@@ -2,14 +2,15 @@
 
 /// The endpoints in a list with commas. etcdctl reads it as the first line of CSV, so an endpoint may stand in quotes.
 /// Empty ones are left out, because scripts that build a list often leave a comma at its end.
-pub(crate) fn list(text: &str) -> impl Iterator<Item = &str> {
+pub fn list(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.split(',').filter_map(|item| item.trim().lines().next());
     lines.map(|item| item.trim_matches('"').trim()).filter(|item| !item.is_empty())
 }
 
 /// Splits an endpoint into its scheme, `host:port`, and the path by which a proxy knows the member. Scheme and path may
 /// be empty.
-pub(crate) fn parts(endpoint: &str) -> (&str, &str, &str) {
+#[must_use]
+pub fn parts(endpoint: &str) -> (&str, &str, &str) {
     let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let end = rest.find('/').filter(|_| !scheme.starts_with("unix"));
     let (address, path) = rest.split_at(end.unwrap_or(rest.len()));
@@ -17,7 +18,8 @@ pub(crate) fn parts(endpoint: &str) -> (&str, &str, &str) {
 }
 
 /// The host of an endpoint, without brackets.
-pub(crate) fn host(endpoint: &str) -> &str {
+#[must_use]
+pub fn host(endpoint: &str) -> &str {
     let (_, address, _) = parts(endpoint);
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }

@@ -1,51 +1,58 @@
-//! Figures from a member's metrics, and its work between two readings of them; pure.
+//! Figures from a member's metrics, and its work between two readings of them.
 
-use kvd_backup::Step;
-
-use crate::connect::metrics::{buckets, label, least, means, pairs, value};
+use crate::metrics::{buckets, label, least, means, pairs, value};
 
 /// The part of the syncs that are not slower than the shown time.
 const SHARE: f64 = 0.99;
 
+/// The steps of a backup, as the metrics name them.
+pub const BACKUP_STEPS: [&str; 3] = ["journal", "snapshot", "cleanup"];
+
 /// The figures in a member's metrics. etcd and kvd call them the same.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Figures {
+pub struct Figures {
     /// Numbers of keys that were written and of reads, since the member started.
     puts: Option<f64>,
     reads: Option<f64>,
     /// How long syncs of the log took: limits in seconds, and how many were not above them.
     syncs: Vec<(f64, f64)>,
-    pub(crate) keys: Option<f64>,
-    pub(crate) watchers: Option<f64>,
-    pub(crate) quota_bytes: Option<f64>,
+    /// The number of live keys.
+    pub keys: Option<f64>,
+    /// The number of open watches.
+    pub watchers: Option<f64>,
+    /// The limit of the database's size.
+    pub quota_bytes: Option<f64>,
     /// When the process started, in seconds since 1970.
-    pub(crate) started: Option<f64>,
+    pub started: Option<f64>,
     /// Time until the first of the member's certificates expires. Only kvd says it.
-    pub(crate) certificate_seconds: Option<f64>,
+    pub certificate_seconds: Option<f64>,
     /// The weak certificates in use, each with its owner and its fault. Only kvd says it.
-    pub(crate) weak_certificates: Vec<(String, String)>,
+    pub weak_certificates: Vec<(String, String)>,
     /// What distinguishes members from clients at the peer port. Only kvd says it.
-    pub(crate) peer_check: Option<String>,
+    pub peer_check: Option<String>,
     /// Whether the member says that too little space is left on its disk. Only kvd does.
-    pub(crate) disk_is_nearly_full: bool,
+    pub disk_is_nearly_full: bool,
     /// `None` unless the member has --backup-to.
-    pub(crate) backups: Option<Backups>,
+    pub backups: Option<Backups>,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
-    pub(crate) round_trips: Vec<(String, f64)>,
-    pub(crate) leadership: Leadership,
+    pub round_trips: Vec<(String, f64)>,
+    /// Sick members, and the last handover.
+    pub leadership: Leadership,
 }
 
 /// A member's knowledge of sick members and handovers. Only kvd has it; ids are hexadecimal.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Leadership {
+pub struct Leadership {
     /// Each sick member, with the cause.
-    pub(crate) sick: Vec<(String, String)>,
+    pub sick: Vec<(String, String)>,
     /// The last leader that handed over, its reason, and the seconds since.
-    pub(crate) handover: Option<(String, String, f64)>,
+    pub handover: Option<(String, String, f64)>,
 }
 
 impl Leadership {
-    pub(crate) fn parse(text: &str) -> Self {
+    /// Reads a member's metrics.
+    #[must_use]
+    pub fn parse(text: &str) -> Self {
         let sick = pairs(text, "kvd_member_sick").into_iter();
         Self {
             sick: sick.map(|(member, cause, _)| (member, cause)).collect(),
@@ -56,11 +63,15 @@ impl Leadership {
 
 /// The health of the backup, as its leader reports it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Backups {
-    pub(crate) behind_seconds: f64,
-    pub(crate) gaps: f64,
+pub struct Backups {
+    /// The age of the oldest write that the backup may lack.
+    pub behind_seconds: f64,
+    /// The number of times to which no restore can go back.
+    pub gaps: f64,
     /// The steps whose last attempt failed.
-    pub(crate) failing: Vec<&'static str>,
+    pub failing: Vec<&'static str>,
+    /// The time up to which the backup has all writes, in seconds since 1970; `None` if the member knows of no backup.
+    pub newest: Option<f64>,
 }
 
 impl Backups {
@@ -73,21 +84,27 @@ impl Backups {
         Some(Self {
             behind_seconds: value(text, "kvd_backup_behind_seconds")?,
             gaps: value(text, "kvd_backup_gaps")?,
-            failing: Step::ALL.into_iter().map(Step::name).filter(is_failing).collect(),
+            failing: BACKUP_STEPS.into_iter().filter(is_failing).collect(),
+            newest: value(text, "kvd_backup_newest_timestamp_seconds").filter(|time| *time > 0.0),
         })
     }
 }
 
 /// The work of a member between two readings.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Rates {
-    pub(crate) puts_per_second: Option<f64>,
-    pub(crate) reads_per_second: Option<f64>,
-    pub(crate) sync_p99_seconds: Option<f64>,
+pub struct Rates {
+    /// Keys that were written.
+    pub puts_per_second: Option<f64>,
+    /// Ranges that were read.
+    pub reads_per_second: Option<f64>,
+    /// The time within which 99 % of the syncs ended.
+    pub sync_p99_seconds: Option<f64>,
 }
 
 impl Figures {
-    pub(crate) fn parse(text: &str) -> Self {
+    /// Reads a member's metrics.
+    #[must_use]
+    pub fn parse(text: &str) -> Self {
         Self {
             puts: value(text, "etcd_mvcc_put_total"),
             reads: value(text, "etcd_mvcc_range_total"),
@@ -110,13 +127,15 @@ impl Figures {
     }
 
     /// The time within which 99 % of all syncs since the member's start ended.
-    pub(crate) fn sync_p99_seconds(&self) -> Option<f64> {
+    #[must_use]
+    pub fn sync_p99_seconds(&self) -> Option<f64> {
         let none: Vec<_> = self.syncs.iter().map(|(limit, _)| (*limit, 0.0)).collect();
         quantile(&none, &self.syncs)
     }
 
     /// The work since an earlier reading. A member that was restarted meanwhile counts from zero, so it has none yet.
-    pub(crate) fn since(&self, before: &Self, seconds: f64) -> Rates {
+    #[must_use]
+    pub fn since(&self, before: &Self, seconds: f64) -> Rates {
         let rate = |now: Option<f64>, before: Option<f64>| {
             Some((now? - before?) / seconds).filter(|rate| rate.is_finite() && *rate >= 0.0)
         };
@@ -164,6 +183,18 @@ mod tests {
             "etcd_mvcc_put_total {puts}\n{name}{{le=\"0.001\"}} {first}\n{name}{{le=\"0.002\"}} {second}\n\
              {name}{{le=\"+Inf\"}} {all}\n"
         ))
+    }
+
+    #[test]
+    fn a_backup_has_a_time_once_it_is_written() {
+        let newest = |time: &str| {
+            let text = format!(
+                "kvd_backup_enabled 1\nkvd_backup_behind_seconds 3\nkvd_backup_gaps 0\n\
+                 kvd_backup_newest_timestamp_seconds {time}\n"
+            );
+            Figures::parse(&text).backups.unwrap().newest
+        };
+        assert_eq!((newest("0.0"), newest("1700000000")), (None, Some(1.7e9)));
     }
 
     #[test]

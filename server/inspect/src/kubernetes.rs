@@ -40,7 +40,8 @@ struct Metadata {
 
 /// The version, kind, namespace and name of an object, as in `apps/v1 Deployment kube-system/coredns`. `None` if the
 /// value is not an encoded object.
-pub(super) fn name(value: &[u8]) -> Option<String> {
+#[must_use]
+pub fn name(value: &[u8]) -> Option<String> {
     let Envelope { kind, object } = Envelope::decode(value.strip_prefix(MAGIC)?).ok()?;
     let kind = kind?;
     let mut name = format!("{} {}", kind.version, kind.name);

@@ -1,4 +1,5 @@
-//! Asks all members for their status and their metrics at the same time.
+//! Asks all members for their status and their metrics at the same time. `top` shows the result, `doctor` judges it, and
+//! `cluster rolling-restart` waits for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,47 +9,23 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use kvd_client::proto::etcdserverpb::{Member, StatusResponse};
 use kvd_client::{Client, Error};
+use kvd_inspect::survey::{Answer, Figures, Reading, Seen};
 use tokio::time::{Instant, timeout};
 
-use super::figures::Figures;
-use crate::connect::{address, metrics};
+use crate::connect::metrics;
 use crate::failure::Failure;
 use crate::global::Global;
 
 /// How long a member may take to answer. A slower one counts as silent, so that the others are shown in time.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The answers of all members.
-pub(crate) type Reading = Vec<Seen>;
-
-/// A member, and what it answered.
-#[derive(Clone, Debug)]
-pub(crate) struct Seen {
-    /// Zero if no member has told yet who belongs to the cluster.
-    pub(crate) id: u64,
-    pub(crate) name: String,
-    pub(crate) is_learner: bool,
-    pub(crate) endpoint: String,
-    /// The host in the member's peer URL. The endpoint may lead to a balancer instead.
-    pub(crate) host: String,
-    /// The error is the reason why it did not answer.
-    pub(crate) answer: Result<Answer, String>,
-}
-
-/// The answer of a member.
-#[derive(Clone, Debug)]
-pub(crate) struct Answer {
-    pub(crate) status: StatusResponse,
-    /// `None` if the member does not serve metrics to clients.
-    pub(crate) figures: Option<Figures>,
-    pub(crate) at: Instant,
-}
-
 /// Reads the cluster's state again and again.
 pub(crate) struct Reader<'a> {
     global: &'a Global,
     client: Client,
     patience: Duration,
+    /// The origin of the answers' times.
+    begun: Instant,
     members: Vec<Member>,
     /// Where each member last answered.
     routes: BTreeMap<u64, Route>,
@@ -71,7 +48,14 @@ impl<'a> Reader<'a> {
             ..Member::default()
         };
         let members = global.options.endpoints.iter().map(member).collect();
-        Ok(Self { global, client, patience, members, routes: BTreeMap::new() })
+        Ok(Self {
+            global,
+            client,
+            patience,
+            begun: Instant::now(),
+            members,
+            routes: BTreeMap::new(),
+        })
     }
 
     pub(crate) async fn read(&mut self) -> Reading {
@@ -98,25 +82,16 @@ impl<'a> Reader<'a> {
     }
 
     async fn ask(&self, member: &Member) -> (Seen, Option<Route>) {
-        let own = member.client_ur_ls.first();
-        let mut seen = Seen {
-            id: member.id,
-            name: member.name.clone(),
-            is_learner: member.is_learner,
-            endpoint: own.cloned().unwrap_or_default(),
-            host: member.peer_ur_ls.first().or(own).map_or("", |url| address::host(url)).to_owned(),
-            answer: Err(String::new()),
-        };
         let (route, status) = match self.find(member).await {
             Ok(found) => found,
-            Err(reason) => return (Seen { answer: Err(reason), ..seen }, None),
+            Err(reason) => return (Seen::new(member, Err(reason)), None),
         };
         let text = metrics::read(&self.global.encryption, &route.client, &route.endpoint);
         let text = timeout(self.patience, text).await.ok().and_then(Result::ok);
         let figures = text.map(|text| Figures::parse(&text));
-        seen.id = status.header.unwrap_or_default().member_id;
-        seen.answer = Ok(Answer { status, figures, at: Instant::now() });
-        (seen, Some(route))
+        let id = status.header.unwrap_or_default().member_id;
+        let answer = Answer { status, figures, at: self.begun.elapsed() };
+        (Seen { id, ..Seen::new(member, Ok(answer)) }, Some(route))
     }
 
     /// Finds an endpoint at which the member answers. Its own addresses may be out of reach from here, and then one of

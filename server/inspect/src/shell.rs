@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 
-use crate::compat::quote::{is_printable, quote};
+use crate::text::{is_printable, quote};
 
 /// The word as a shell reads it: as it is, in single quotes, or with escapes if it is not printable text.
-pub(crate) fn word(bytes: &[u8]) -> String {
+#[must_use]
+pub fn word(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         // zsh replaces `=NAME` with the path of a program.
         Ok(text) if text.chars().all(is_plain) && !text.is_empty() && !text.starts_with('=') => {
@@ -17,17 +18,20 @@ pub(crate) fn word(bytes: &[u8]) -> String {
 }
 
 /// A word with URLs. The brackets of IPv6 addresses get no quotes, so that scripts can split the output at blanks.
-pub(crate) fn urls(text: &str) -> String {
+#[must_use]
+pub fn urls(text: &str) -> String {
     if is_plain_url(text) { text.to_owned() } else { word(text.as_bytes()) }
 }
 
 /// Whether a URL needs no quotes.
-pub(crate) fn is_plain_url(text: &str) -> bool {
+#[must_use]
+pub fn is_plain_url(text: &str) -> bool {
     text.chars().all(|character| is_plain(character) || matches!(character, '[' | ']'))
 }
 
 /// An argument with the flags of its command. An argument that looks like a flag comes last, after `--`.
-pub(crate) fn with_flags(argument: &[u8], flags: &str) -> String {
+#[must_use]
+pub fn with_flags(argument: &[u8], flags: &str) -> String {
     let line = match argument.starts_with(b"-") {
         true => format!("{flags} -- {}", word(argument)),
         false => format!("{} {flags}", word(argument)),
@@ -36,7 +40,8 @@ pub(crate) fn with_flags(argument: &[u8], flags: &str) -> String {
 }
 
 /// The assignment of a variable. The value has etcdctl's double quotes, unless a shell would change it in them.
-pub(crate) fn variable(name: &str, value: &str) -> String {
+#[must_use]
+pub fn variable(name: &str, value: &str) -> String {
     match value.chars().all(|character| is_printable(character) && !"$`!".contains(character)) {
         true => format!("{name}={}", quote(value.as_bytes())),
         false => format!("{name}={}", word(value.as_bytes())),

@@ -1,10 +1,9 @@
 //! Findings about the quotas of prefixes and users.
 
-use kvd_client::Client;
-use kvd_client::proto::quota::{Quota, QuotaListRequest};
+use kvd_proto::quota::{Quota, QuotaListReply};
 
 use super::{Finding, advice, problem};
-use crate::output::quota::named;
+use crate::quota::named;
 
 /// Part of a limit from which a quota is nearly full, in percent.
 const NEARLY_FULL: u128 = 80;
@@ -12,10 +11,10 @@ const NEARLY_FULL: u128 = 80;
 /// Part from which it counts as full. Bytes rarely reach their limit, because the write that would pass it is refused.
 const FULL: u128 = 95;
 
-/// Only root may list quotas, and only kvd has them; in other cases there is no finding.
-pub(super) async fn examine(client: &Client) -> Vec<Finding> {
-    let quotas = client.quota_list(QuotaListRequest {}).await.unwrap_or_default().quotas;
-    quotas.iter().flat_map(findings).collect()
+/// The quotas that are full, or nearly full.
+#[must_use]
+pub fn quotas(reply: &QuotaListReply) -> Vec<Finding> {
+    reply.quotas.iter().flat_map(findings).collect()
 }
 
 fn findings(quota: &Quota) -> impl Iterator<Item = Finding> {
@@ -40,7 +39,7 @@ fn findings(quota: &Quota) -> impl Iterator<Item = Finding> {
 
 #[cfg(test)]
 mod tests {
-    use kvd_client::proto::quota::Limits;
+    use kvd_proto::quota::Limits;
 
     use super::*;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::{Finding, advice};
-use crate::output::terminal;
 use crate::survey::{Row, View, name};
+use crate::text;
 
 /// The age up to which a handover is worth mentioning.
 const HANDOVER_SECONDS_MAX: f64 = 3600.0;
@@ -44,7 +44,7 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
     let known = || view.rows.iter().flat_map(|row| &row.state).map(|state| &state.leadership);
     let name_of = |id: &str| {
         let row = view.rows.iter().find(|row| format!("{:x}", row.id) == id);
-        row.map_or_else(|| terminal::key(id.as_bytes()), name)
+        row.map_or_else(|| text::key(id.as_bytes()), name)
     };
     let sick: BTreeSet<_> = known().flat_map(|known| &known.sick).collect();
     let sick = sick.into_iter().filter_map(|(member, cause)| {

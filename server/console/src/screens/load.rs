@@ -1,0 +1,158 @@
+//! The screen of the load: which clients and prefixes cause it, what the prefixes store, and the slowest requests.
+
+use kvd_inspect::{shell, text};
+use kvd_proto::insight::{
+    AboutReply, Client, ClientUsage, LoadReply, LoadRequest, PrefixSize, SizesReply, SizesRequest,
+    SlowRequest, Usage,
+};
+use serde_json::{Value, json};
+
+use super::timeline;
+use crate::api::Viewer;
+use crate::link::{Query, link};
+use crate::page::Screen;
+use crate::trouble::Trouble;
+use crate::units::{self, whole};
+
+/// The times that a viewer can choose, in seconds. The first one is the default.
+const PERIODS: [u32; 4] = [5, 60, 600, 3600];
+/// The rows of each table.
+const ROWS: u32 = 10;
+/// History below this size is not worth a compaction.
+const HISTORY_BYTES_MIN: u64 = 16 << 20;
+
+pub(crate) struct Load {
+    seconds: u32,
+    load: LoadReply,
+    sizes: SizesReply,
+}
+
+impl Screen for Load {
+    const TEMPLATE: &'static str = "load";
+    const SECTION: &'static str = "Load";
+
+    async fn read(viewer: &Viewer, _about: &AboutReply, query: &Query) -> Result<Self, Trouble> {
+        let seconds = query.text("over").parse().ok().filter(|it| PERIODS.contains(it));
+        let seconds = seconds.unwrap_or(PERIODS[0]);
+        let (mut one, mut other) = (viewer.insight(), viewer.insight());
+        let (load, sizes) = tokio::try_join!(
+            one.load(LoadRequest { seconds, limit: ROWS }),
+            other.sizes(SizesRequest { limit: ROWS })
+        )?;
+        Ok(Self { seconds, load: load.into_inner(), sizes: sizes.into_inner() })
+    }
+
+    fn values(&self, _about: &AboutReply) -> Value {
+        let load = &self.load;
+        let periods = PERIODS.map(|seconds| {
+            let name = if seconds < 60 { format!("{seconds} s") } else { format!("{} min", seconds / 60) };
+            json!({ "name": name, "link": format!("load?over={seconds}"), "is_current": seconds == self.seconds })
+        });
+        let clients = load.clients.iter().map(|it| {
+            let prefix = it.prefix.as_deref().map(prefix);
+            json!({ "name": client(it.client.as_ref()), "prefix": prefix, "usage": self.usage(it.usage) })
+        });
+        let prefixes = load.prefixes.iter();
+        let prefixes = prefixes
+            .map(|it| json!({ "prefix": prefix(&it.prefix), "usage": self.usage(it.usage) }));
+        let missing =
+            load.missing.iter().map(|it| [units::name(&it.member), units::name(&it.error)]);
+        json!({
+            "periods": periods,
+            "covered": units::span(load.covered_ms),
+            "total": self.usage(load.total),
+            "clients": clients.collect::<Vec<_>>(),
+            "rate_limit": load.clients.first().and_then(|first| self.rate_limit(first)),
+            "prefixes": prefixes.collect::<Vec<_>>(),
+            "missing": missing.collect::<Vec<_>>(),
+            "timeline": timeline::values(load),
+            "sizes": self.sizes.prefixes.iter().map(|it| self.size(it)).collect::<Vec<_>>(),
+            "compaction": self.compaction(),
+            "slow": load.slow.iter().take(ROWS as usize).map(slow).collect::<Vec<_>>(),
+        })
+    }
+}
+
+impl Load {
+    fn per_second(&self, sum: u64) -> f64 {
+        sum as f64 * 1e3 / self.load.covered_ms.max(1) as f64
+    }
+
+    fn usage(&self, usage: Option<Usage>) -> Value {
+        let usage = usage.unwrap_or_default();
+        json!({
+            "share": percent(usage.cost, self.load.total.unwrap_or_default().cost),
+            "requests": units::rate(self.per_second(usage.requests)),
+            "bytes_in": units::size(whole(self.per_second(usage.bytes_in))),
+            "bytes_out": units::size(whole(self.per_second(usage.bytes_out))),
+            "refusals": units::rate(self.per_second(usage.refusals)),
+            "waiting": units::latency(usage.waiting_us / usage.requests.max(1)),
+            "watches": units::count(usage.watches),
+        })
+    }
+
+    /// The command that halves the rate of a client that causes most of the load. Quotas limit only writes.
+    fn rate_limit(&self, first: &ClientUsage) -> Option<String> {
+        let (usage, total) = (first.usage?, self.load.total?);
+        let half = whole(self.per_second(usage.requests) / 2.0);
+        if percent(usage.cost, total.cost) < 50 || usage.bytes_in <= usage.bytes_out || half < 50 {
+            return None;
+        }
+        let flags = format!("--rate {half}");
+        let scope = match first.client.as_ref()?.user.as_str() {
+            "" => shell::with_flags(first.prefix.as_ref().filter(|it| !it.is_empty())?, &flags),
+            user => format!("--for-user={} {flags}", shell::word(user.as_bytes())),
+        };
+        Some(format!("kvctl quota set {scope}"))
+    }
+
+    fn size(&self, of: &PrefixSize) -> Value {
+        let (size, total) = (of.size.unwrap_or_default(), self.sizes.total.unwrap_or_default());
+        json!({
+            "prefix": prefix(&of.prefix),
+            "share": percent(size.live_bytes + size.history_bytes, total.live_bytes + total.history_bytes),
+            "keys": units::count(size.keys),
+            "live": units::size(size.live_bytes),
+            "history": units::size(size.history_bytes),
+        })
+    }
+
+    /// The command that frees the history, if that is most of the store.
+    fn compaction(&self) -> Option<Value> {
+        let total = self
+            .sizes
+            .total
+            .filter(|it| it.history_bytes > it.live_bytes.max(HISTORY_BYTES_MIN))?;
+        let command = format!("kvctl compaction {}", self.sizes.revision);
+        Some(json!({ "bytes": units::size(total.history_bytes), "command": command }))
+    }
+}
+
+fn percent(part: u64, all: u64) -> u64 {
+    whole(part as f64 * 100.0 / all.max(1) as f64).min(100)
+}
+
+fn client(client: Option<&Client>) -> String {
+    client.map(text::client).unwrap_or_default()
+}
+
+fn prefix(prefix: &[u8]) -> Value {
+    json!({ "prefix": units::key(prefix), "link": link("keys", &[("prefix", prefix)]) })
+}
+
+fn slow(request: &SlowRequest) -> Value {
+    let steps = request.steps.iter().map(|step| {
+        let share = percent(step.took_us, request.took_us);
+        json!({ "name": units::name(&step.name), "took": units::latency(step.took_us), "is_main": share >= 50 })
+    });
+    json!({
+        "time": units::clock(request.begun_ms),
+        "took": units::latency(request.took_us),
+        "method": units::name(&request.method),
+        "code": units::name(&request.code),
+        "member": units::name(&request.member),
+        "client": client(request.client.as_ref()),
+        "prefix": request.prefix.as_deref().map(prefix),
+        "steps": steps.collect::<Vec<_>>(),
+    })
+}

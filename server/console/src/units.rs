@@ -1,0 +1,120 @@
+//! Numbers, times and names as the pages show them.
+
+use std::time::{Duration, SystemTime};
+
+use kvd_inspect::text;
+
+/// The bytes of a key or a name that are shown.
+const SHOWN_BYTES: usize = 512;
+
+/// The last second of the year 9999. Later times cannot be formatted.
+const SECONDS_MAX: u64 = 253_402_300_799;
+
+/// A key on one line. Bytes that are not printable are escaped.
+pub(crate) fn key(key: &[u8]) -> String {
+    let shown = start(key, SHOWN_BYTES);
+    text::key(shown) + if shown.len() < key.len() { "…" } else { "" }
+}
+
+/// The same for the name of a member or a user.
+pub(crate) fn name(name: &str) -> String {
+    key(name.as_bytes())
+}
+
+/// At most so many bytes, without the beginning of a character.
+pub(crate) fn start(bytes: &[u8], most: usize) -> &[u8] {
+    let begins_character = |at: &usize| bytes.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
+    let end = (most.saturating_sub(3)..=most).rev().find(begins_character).unwrap_or(most);
+    bytes.get(..end).unwrap_or(bytes)
+}
+
+/// The id of a lease, as kvctl reads it.
+pub(crate) fn lease(lease: i64) -> String {
+    format!("{}{:016x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs())
+}
+
+pub(crate) fn size(bytes: u64) -> String {
+    text::size(i64::try_from(bytes).unwrap_or(i64::MAX))
+}
+
+/// A whole number with commas.
+pub(crate) fn count(number: u64) -> String {
+    let digits = number.to_string();
+    let groups = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy);
+    groups.collect::<Vec<_>>().join(",")
+}
+
+/// A number with its noun.
+pub(crate) fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// A rate. Small ones have a decimal, so that they do not look like none.
+pub(crate) fn rate(rate: f64) -> String {
+    match rate {
+        0.0 => "0".to_owned(),
+        ..0.1 => "<0.1".to_owned(),
+        ..10.0 => format!("{rate:.1}"),
+        _ => count(whole(rate)),
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+pub(crate) fn whole(number: f64) -> u64 {
+    number.round() as u64
+}
+
+/// A latency, from microseconds.
+pub(crate) fn latency(micros: u64) -> String {
+    match micros {
+        ..1000 => format!("{micros} µs"),
+        1000..10_000 => format!("{:.1} ms", micros as f64 / 1e3),
+        10_000..1_000_000 => format!("{} ms", micros / 1000),
+        _ => format!("{:.1} s", micros as f64 / 1e6),
+    }
+}
+
+/// A longer time, from milliseconds.
+pub(crate) fn span(millis: u64) -> String {
+    match millis.saturating_add(500) / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => counted(seconds / 86_400, "day"),
+    }
+}
+
+/// A date and a time in UTC, from milliseconds since 1970.
+pub(crate) fn date(millis: u64) -> String {
+    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(SECONDS_MAX.min(millis / 1000));
+    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', "")
+}
+
+/// The same without the date.
+pub(crate) fn clock(millis: u64) -> String {
+    date(millis).rsplit(' ').next().unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_easy_to_read() {
+        assert_eq!([0, 999, 1000, 1_234_567].map(count), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!([0.0, 0.01, 2.54, 1200.4].map(rate), ["0", "<0.1", "2.5", "1,200"]);
+        assert_eq!([7, 1500, 20_000, 2_500_000].map(latency), ["7 µs", "1.5 ms", "20 ms", "2.5 s"]);
+        assert_eq!([4600, 600_000, 259_200_000].map(span), ["5 s", "10 min", "3 days"]);
+        assert_eq!(
+            (date(u64::MAX).as_str(), clock(61_000).as_str()),
+            ("9999-12-31 23:59:59", "00:01:01")
+        );
+    }
+
+    #[test]
+    fn text_is_cut_between_characters() {
+        assert_eq!((start("aé".as_bytes(), 2), start(b"ab", 5)), (&b"a"[..], &b"ab"[..]));
+        assert_eq!(start(&[0x80; 9], 5).len(), 5);
+        assert!(key(&[b'a'; 600]).ends_with("a…"));
+    }
+}

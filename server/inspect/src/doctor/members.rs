@@ -1,0 +1,384 @@
+//! Findings in what the members say about themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Finding, advice, problem};
+use crate::survey::{Row, State, View, name};
+use crate::text::{self, size};
+
+/// Time that a heartbeat may take on average: half of the default pause between two of them.
+const ROUND_TRIP_SECONDS_MAX: f64 = 0.050;
+/// Part of the quota above which the database counts as nearly full.
+const FULL: f64 = 0.8;
+/// Log entries that a member may be behind. A busy follower lacks some hundreds.
+const BEHIND_MAX: u64 = 10_000;
+/// Time that 99 % of the syncs may take on a good disk: etcd's recommendation.
+const SYNC_SECONDS_MAX: f64 = 0.010;
+/// Time before its end in which a certificate should be replaced.
+const CERTIFICATE_SECONDS_MIN: f64 = 14.0 * DAY_SECONDS;
+const DAY_SECONDS: f64 = 86_400.0;
+
+/// All findings, the most urgent first. `refused` has the endpoints of the members that do not answer because a
+/// certificate is refused.
+#[must_use]
+pub fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if view.leader.is_none() && view.has_answer() {
+        findings.push(problem(
+            "no member leads, so writes wait".to_owned(),
+            match view.rows.iter().all(|row| row.state.is_ok()) {
+                true => "check the members' disks, and the network between them; a quorum of them must be healthy",
+                false => "start the members that do not answer, or check the network between them",
+            },
+        ));
+    }
+    let unexplained = || view.rows.iter().filter(|row| !super::leadership::explains(view, row));
+    findings.extend(unexplained().filter_map(|row| silent(row, refused)));
+    findings.extend(super::leadership::findings(view));
+    findings.extend(alarms(view));
+    findings.extend(peer_ports(view));
+    findings.extend(weak_certificates(view));
+    // Without a leader, what members say about the rest is out of date.
+    if view.leader.is_some() {
+        findings.extend(number(view));
+        findings.extend(shared_hosts(view));
+        findings.extend(versions(view));
+        findings.extend(distant(view));
+        findings.extend(super::backups::findings(view));
+        let answers = unexplained().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
+        findings.extend(answers.flat_map(|(row, state)| of_member(&name(row), state)));
+    }
+    // The sort keeps the order of equals.
+    findings.sort_by_key(|finding| !finding.is_problem);
+    findings
+}
+
+fn silent(row: &Row, refused: &[&str]) -> Option<Finding> {
+    let reason = text::key(row.state.as_ref().err()?.as_bytes());
+    let remedy = match refused.contains(&row.endpoint.as_str()) {
+        true => {
+            "`kvctl tls inspect` with its address shows its certificate; `kvctl tls rotate --only` with its name makes a new one"
+        }
+        false => {
+            "start it; if it runs, its log and /readyz say why it waits; if its host is lost, run `kvctl member replace` on a new one"
+        }
+    };
+    Some(problem(format!("{} does not answer: {reason}", name(row)), remedy))
+}
+
+/// Members to which the leader's network is slow.
+fn distant(view: &View) -> impl Iterator<Item = Finding> {
+    let leader = view.rows.iter().filter(|row| Some(row.id) == view.leader);
+    let round_trips = leader.flat_map(|row| &row.state).flat_map(|state| &state.round_trips);
+    let slow = round_trips.filter(|(_, seconds)| *seconds > ROUND_TRIP_SECONDS_MAX);
+    slow.filter_map(|(id, seconds)| {
+        let member = name(view.rows.iter().find(|row| format!("{:x}", row.id) == *id)?);
+        Some(advice(
+            format!("{member} answers the leader after {:.0} ms on average", seconds * 1000.0),
+            "check the network between them; if it is that long, set --heartbeat-interval above this time, and --election-timeout to ten times as much",
+        ))
+    })
+}
+
+fn alarms(view: &View) -> impl Iterator<Item = Finding> {
+    view.alarms.iter().map(|alarm| {
+        let member = view.rows.iter().find(|row| row.id == alarm.member);
+        let member = member.map_or_else(|| format!("{:x}", alarm.member), name);
+        let remedy = match alarm.name.as_str() {
+            "NOSPACE" => "delete keys, run `kvctl compaction REVISION` and `kvctl defrag --cluster`, or raise the quota; then run `kvctl alarm disarm`",
+            "CORRUPT" => "run `kvctl endpoint hashkv --cluster` to find the member that differs, and replace it",
+            _ => "run `kvctl alarm list`",
+        };
+        problem(format!("alarm {} on {member}", text::key(alarm.name.as_bytes())), remedy)
+    })
+}
+
+/// Members whose client port is encrypted, but whose peer port may admit a client.
+fn peer_ports(view: &View) -> impl Iterator<Item = Finding> {
+    let checking = |by: &str| {
+        let check =
+            |row: &&Row| row.state.as_ref().is_ok_and(|it| it.peer_check.as_deref() == Some(by));
+        let encrypted = view.rows.iter().filter(|row| row.endpoint.contains("s://"));
+        let names: Vec<String> = encrypted.filter(check).map(name).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    };
+    let open = checking("nothing").map(|names| {
+        problem(
+            format!("the peer port of {names} cannot tell clients from members, so a client that reaches it can read and change all data"),
+            "use only https peer URLs, and --peer-trusted-ca-file with a CA that signs no client's certificate; with one CA, add --peer-cert-allowed-cn",
+        )
+    });
+    let shared = checking("address").map(|names| {
+        advice(
+            format!("the peer port of {names} may share its CA with clients: a client's certificate for a member's host can pass as that member"),
+            "name the members with --peer-cert-allowed-cn, or give them a CA of their own; for files of `kvctl tls`, run `kvctl generate` again and restart each member",
+        )
+    });
+    open.into_iter().chain(shared)
+}
+
+/// Certificates that members accept with a warning. Each is named once, however many members see it.
+fn weak_certificates(view: &View) -> impl Iterator<Item = Finding> {
+    let states = view.rows.iter().flat_map(|row| &row.state);
+    let all: BTreeSet<_> = states.flat_map(|state| &state.weak_certificates).collect();
+    all.into_iter().map(|(owner, fault)| {
+        let [owner, fault] = [owner, fault].map(|text| text::key(text.as_bytes()));
+        advice(
+            format!("the certificate of {owner} {fault}"),
+            "issue it again; members take new files without a restart, and forget a client's certificate after a day",
+        )
+    })
+}
+
+/// Whether the number of voters suits the failures that it should survive.
+fn number(view: &View) -> Option<Finding> {
+    let voters: Vec<&Row> = view.rows.iter().filter(|row| !row.is_learner).collect();
+    let answering = voters.iter().filter(|row| row.state.is_ok()).count();
+    let majority = voters.len() / 2 + 1;
+    let join = "run `kvctl member token`, and `kvctl member join` on a new host";
+    match voters.len() {
+        0 => None,
+        1 => {
+            Some(advice("one member is the whole cluster: if it stops, all stops".to_owned(), join))
+        }
+        _ if answering == majority && answering < voters.len() => Some(problem(
+            format!(
+                "{answering} of {} members answer: one more failure stops all writes",
+                voters.len()
+            ),
+            "repair the others before any maintenance",
+        )),
+        even if even % 2 == 0 => {
+            Some(advice(format!("{even} members survive no more failures than {}", even - 1), join))
+        }
+        _ => None,
+    }
+}
+
+/// Members that one failure takes away together.
+fn shared_hosts(view: &View) -> Option<Finding> {
+    let mut hosts: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for row in view.rows.iter().filter(|row| !row.is_learner) {
+        hosts.entry(&row.host).or_default().push(name(row));
+    }
+    let majority = view.rows.iter().filter(|row| !row.is_learner).count() / 2 + 1;
+    let (host, names) = hosts.into_iter().find(|(_, names)| names.len() >= majority.max(2))?;
+    Some(advice(
+        format!(
+            "{} run on one host, {}: if it fails, all stops",
+            names.join(", "),
+            text::key(host.as_bytes())
+        ),
+        "run each member on a host of its own",
+    ))
+}
+
+fn versions(view: &View) -> Option<Finding> {
+    let states = view.rows.iter().filter_map(|row| row.state.as_ref().ok());
+    let versions: BTreeSet<&str> = states.map(|state| state.version.as_str()).collect();
+    let versions: Vec<String> =
+        versions.into_iter().map(|version| text::key(version.as_bytes())).collect();
+    (versions.len() > 1).then(|| {
+        advice(
+            format!("members run different versions: {}", versions.join(", ")),
+            "finish the upgrade: new features wait for the last member",
+        )
+    })
+}
+
+/// The findings in a member's own answer.
+fn of_member(name: &str, state: &State) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = Vec::new();
+    for error in &state.errors {
+        let error = text::key(error.as_bytes());
+        findings.push(problem(format!("{name} reports: {error}"), "read the member's log"));
+    }
+    if let Some(behind) = state.behind.filter(|behind| *behind > BEHIND_MAX) {
+        findings.push(problem(
+            format!("{name} is {behind} log entries behind the leader"),
+            "run `kvctl endpoint status --cluster --progress`; its disk or network may be too slow",
+        ));
+    } else if state.part == "learner" {
+        findings.push(advice(
+            format!("{name} is a learner: it has the data, but no vote"),
+            "run `kvctl member promote` with its id",
+        ));
+    }
+    #[expect(clippy::cast_precision_loss, reason = "only the proportion is of interest")]
+    let used = state.quota_bytes.map(|quota| state.db_bytes as f64 / quota);
+    if let Some(used) = used.filter(|used| *used > FULL) {
+        findings.push(problem(
+            format!("the database of {name} fills {:.0} % of its quota: {}", used * 100.0, size(state.db_bytes)),
+            "run `kvctl compaction REVISION` and `kvctl defrag --cluster`, or start members with a larger --quota-backend-bytes",
+        ));
+    }
+    if state.disk_is_nearly_full {
+        findings.push(problem(
+            format!("the disk of {name} is nearly full"),
+            "free space on it or enlarge it: without space, a member takes no writes",
+        ));
+    }
+    if let Some(seconds) = state.sync_seconds.filter(|seconds| *seconds > SYNC_SECONDS_MAX) {
+        findings.push(advice(
+            format!(
+                "a sync takes up to {:.0} ms on {name}, and each write waits for one",
+                seconds * 1000.0
+            ),
+            "use a disk that nothing else writes to; less than 10 ms is good",
+        ));
+    }
+    if let Some(left) = state.certificate_seconds.filter(|left| *left < CERTIFICATE_SECONDS_MIN) {
+        findings.push(problem(
+            match left / DAY_SECONDS {
+                days if days < 0.0 => format!("a certificate of {name} has expired"),
+                days => format!("a certificate of {name} expires in {days:.0} days"),
+            },
+            "replace it with `kvctl tls rotate`, or with the tool that made it; members take new files without a restart",
+        ));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::survey::{Alarm, Leadership, Rates};
+
+    fn state() -> State {
+        State {
+            part: "follower",
+            version: "3.6.0".to_owned(),
+            raft_index: 9,
+            behind: Some(0),
+            rates: Rates::default(),
+            db_bytes: 10,
+            quota_bytes: Some(100.0),
+            watchers: None,
+            started: None,
+            sync_seconds: Some(0.001),
+            certificate_seconds: None,
+            weak_certificates: Vec::new(),
+            peer_check: None,
+            disk_is_nearly_full: false,
+            backups: None,
+            round_trips: Vec::new(),
+            leadership: Leadership::default(),
+            errors: Vec::new(),
+        }
+    }
+
+    fn row(id: u64, state: Result<State, String>) -> Row {
+        let (name, endpoint) = (format!("m{id}"), format!("http://10.0.0.{id}:2379"));
+        Row { id, name, endpoint, host: format!("10.0.0.{id}"), is_learner: false, state }
+    }
+
+    fn healthy() -> View {
+        let rows = (1..=3).map(|id| row(id, Ok(state()))).collect();
+        View { leader: Some(1), rows, ..View::default() }
+    }
+
+    /// The findings without their remedies.
+    fn found(view: &View) -> Vec<String> {
+        findings(view, &[]).into_iter().map(|finding| finding.what).collect()
+    }
+
+    #[test]
+    fn a_healthy_cluster_has_no_findings() {
+        assert_eq!(found(&healthy()), [""; 0]);
+    }
+
+    #[test]
+    fn the_last_majority_is_a_problem() {
+        let mut view = healthy();
+        view.rows[2].state = Err("connection refused".to_owned());
+        let expected = [
+            "m3 does not answer: connection refused",
+            "2 of 3 members answer: one more failure stops all writes",
+        ];
+        assert_eq!(found(&view), expected);
+    }
+
+    #[test]
+    fn a_sick_member_and_the_reason_of_a_handover_are_named_once() {
+        let mut view = healthy();
+        for (row, age) in view.rows.iter_mut().zip(["4000", "12.2", "12.4"]) {
+            let metrics = format!(
+                "kvd_member_sick{{member=\"3\",cause=\"unreachable\"}} 1\n\
+                 kvd_leadership_handover_age_seconds{{member=\"3\",reason=\"disk_full\"}} {age}\n"
+            );
+            let errors = (row.id == 3).then(|| "no leader".to_owned()).into_iter().collect();
+            row.state = Ok(State { leadership: Leadership::parse(&metrics), errors, ..state() });
+        }
+        let expected = [
+            "m3 is sick: other members cannot call it, although its own calls arrive",
+            "leadership left m3 12 s ago: its disk is full or nearly full",
+        ];
+        assert_eq!(found(&view), expected);
+    }
+
+    #[test]
+    fn advice_comes_last() {
+        let mut view = healthy();
+        view.rows.truncate(2);
+        view.alarms = vec![Alarm { member: 2, name: "NOSPACE".to_owned() }];
+        assert_eq!(
+            found(&view),
+            ["alarm NOSPACE on m2", "2 members survive no more failures than 1"]
+        );
+        assert!(!findings(&view, &[])[1].is_problem);
+    }
+
+    #[test]
+    fn members_on_one_host_fail_together() {
+        let mut view = healthy();
+        view.rows[1].host = "10.0.0.1".to_owned();
+        let expected = ["m1, m2 run on one host, 10.0.0.1: if it fails, all stops"];
+        assert_eq!(found(&view), expected);
+    }
+
+    #[test]
+    fn a_peer_port_that_may_admit_clients_is_reported() {
+        let mut view = healthy();
+        for (row, by) in view.rows.iter_mut().zip(["address", "nothing", "name"]) {
+            row.state = Ok(State { peer_check: Some(by.to_owned()), ..state() });
+        }
+        assert_eq!(found(&view), [""; 0], "clients need no certificate either");
+        view.rows.iter_mut().for_each(|row| row.endpoint = row.endpoint.replace("http", "https"));
+        let [open, shared] = findings(&view, &[]).try_into().unwrap();
+        assert!(open.is_problem && open.what.starts_with("the peer port of m2 cannot"));
+        assert!(!shared.is_problem && shared.what.starts_with("the peer port of m1 may"));
+    }
+
+    #[test]
+    fn only_a_refused_certificate_is_to_be_replaced() {
+        let row = row(1, Err("the text may say certificate".to_owned()));
+        assert!(silent(&row, &[]).unwrap().remedy.starts_with("start it"));
+        assert!(silent(&row, &[&row.endpoint]).unwrap().remedy.contains("kvctl tls rotate"));
+    }
+
+    #[test]
+    fn a_member_says_what_it_needs() {
+        let sick = State {
+            db_bytes: 90,
+            behind: Some(BEHIND_MAX + 1),
+            sync_seconds: Some(0.1),
+            certificate_seconds: Some(2.0 * DAY_SECONDS),
+            version: "3.5.0".to_owned(),
+            disk_is_nearly_full: true,
+            round_trips: vec![("2".to_owned(), 0.001), ("3".to_owned(), 0.08)],
+            ..state()
+        };
+        let mut view = healthy();
+        view.rows[0].state = Ok(sick);
+        let expected = [
+            "m1 is 10001 log entries behind the leader",
+            "the database of m1 fills 90 % of its quota: 90 B",
+            "the disk of m1 is nearly full",
+            "a certificate of m1 expires in 2 days",
+            "members run different versions: 3.5.0, 3.6.0",
+            "m3 answers the leader after 80 ms on average",
+            "a sync takes up to 100 ms on m1, and each write waits for one",
+        ];
+        assert_eq!(found(&view), expected);
+    }
+}

@@ -1,0 +1,30 @@
+//! What endangers a cluster, and the command that helps.
+
+mod backups;
+mod leadership;
+mod members;
+mod quotas;
+
+pub use self::members::findings;
+pub use self::quotas::quotas;
+
+/// A finding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// Whether it needs attention soon. The rest is advice.
+    pub is_problem: bool,
+    /// What was found, as a phrase.
+    pub what: String,
+    /// What helps. Commands stand in backticks.
+    pub remedy: String,
+}
+
+/// A finding that needs attention soon.
+pub fn problem(what: String, remedy: impl Into<String>) -> Finding {
+    Finding { is_problem: true, what, remedy: remedy.into() }
+}
+
+/// A finding that can wait.
+pub fn advice(what: String, remedy: impl Into<String>) -> Finding {
+    Finding { is_problem: false, what, remedy: remedy.into() }
+}
