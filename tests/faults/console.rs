@@ -18,7 +18,7 @@ fn fill(cluster: &Cluster, all: &[(&[u8], &[u8], i64)]) -> Result<()> {
                 client.lease_grant(3600, lease).await?;
             }
             let (key, value) = (key.to_vec().into(), value.to_vec().into());
-            client.put(PutRequest { key, value, lease, ..PutRequest::default() }).await?;
+            client.put_request(PutRequest { key, value, lease, ..PutRequest::default() }).await?;
         }
         Ok(())
     })
