@@ -51,12 +51,36 @@ impl Kind {
     }
 }
 
-/// Whether this process has other mounts than its parent or the system's first process.
+/// Holds the process id and the mount namespace from before an exec. A child that inherits it has another id.
+const ORIGIN: &str = "MOUNTS_BEFORE_UNSHARE";
+
+fn mounts(process: u32) -> std::io::Result<PathBuf> {
+    fs::read_link(format!("/proc/{process}/ns/mnt"))
+}
+
+/// Tells a command that will replace this process which mounts it had before.
+pub fn note_origin(command: &mut Command) -> std::io::Result<()> {
+    let process = std::process::id();
+    command.env(ORIGIN, format!("{process} {}", mounts(process)?.display()));
+    Ok(())
+}
+
+/// The mount namespace that [`note_origin`] has noted for this process.
+#[must_use]
+pub fn origin() -> Option<PathBuf> {
+    let noted = std::env::var(ORIGIN).ok()?;
+    noted.strip_prefix(&format!("{} ", std::process::id())).map(PathBuf::from)
+}
+
+/// Whether this process has left its [`origin`], or else has other mounts than its parent or the system's first
+/// process. In a container, an orphan may be unable to read either.
 #[must_use]
 pub fn has_private_mounts() -> bool {
-    let mounts = |process: u32| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
-    let Some(own) = mounts(std::process::id()) else { return false };
-    [parent_id(), 1].into_iter().filter_map(mounts).any(|other| other != own)
+    let Ok(own) = mounts(std::process::id()) else { return false };
+    match origin() {
+        Some(origin) => origin != own,
+        None => [parent_id(), 1].into_iter().flat_map(mounts).any(|other| other != own),
+    }
 }
 
 /// A mounted file system.

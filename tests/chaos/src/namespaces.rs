@@ -2,14 +2,12 @@
 //! mount outlives the run.
 
 use std::os::unix::process::{CommandExt as _, parent_id};
-use std::process::{self, Command};
+use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
+use kvd_cluster::disk;
 use rustix::thread::{CapabilitySet, capabilities};
-
-/// Holds the process id and the mount namespace from before the exec. A child that inherits it has another id.
-const ORIGIN: &str = "KVD_CHAOS_ORIGIN";
 
 /// The interfaces of a new namespace: loopback, and those that each loaded tunnel driver adds.
 const BUILT_IN_INTERFACES: [&str; 10] = [
@@ -20,11 +18,8 @@ const BUILT_IN_INTERFACES: [&str; 10] = [
 /// Replaces this process by the same command in private network and mount namespaces. Returns in the new process,
 /// with `lo` up. Call it once, before starting threads or children.
 pub fn enter() -> Result<()> {
-    let prefix = format!("{} ", process::id());
-    let mounts = fs::read_link("/proc/self/ns/mnt").context("reading /proc/self/ns/mnt")?;
-    let here = format!("{prefix}{}", mounts.display());
-    if let Some(origin) = env::var(ORIGIN).ok().filter(|origin| origin.starts_with(&prefix)) {
-        ensure!(origin != here, "unshare did not create a mount namespace");
+    if disk::origin().is_some() {
+        ensure!(disk::has_private_mounts(), "unshare did not create a mount namespace");
         ensure_private_network()?;
         return ip("link set lo up");
     }
@@ -34,7 +29,8 @@ pub fn enter() -> Result<()> {
          also kernel.apparmor_restrict_unprivileged_userns=0)",
     )?;
     let mut again = unshare();
-    again.arg(env::current_exe()?).args(env::args_os().skip(1)).env(ORIGIN, here);
+    again.arg(env::current_exe()?).args(env::args_os().skip(1));
+    disk::note_origin(&mut again).context("reading the mount namespace in /proc")?;
     Err(again.exec()).context("running unshare")
 }
 
