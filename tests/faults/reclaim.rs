@@ -175,6 +175,8 @@ fn a_defragmentation_names_a_file_of_values_that_is_gone() -> anyhow::Result<()>
     })?)?;
     let refused = defragment(&endpoints[0], PATIENCE).err().context("it has succeeded")?;
     ensure!(format!("{refused:#}").contains("values/1: No such file"), "{refused:#}");
+    let is_final = matches!(refused.downcast_ref(), Some(kvd_client::Error::Refused { .. }));
+    ensure!(is_final, "the client has tried again: {refused:#}");
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use kvd_core::outcome::Response as Answer;
 use kvd_core::query::{self, HistoryHash};
 use kvd_member::Caller;
 use kvd_member::node::Node;
-use kvd_member::request::Consistency;
+use kvd_member::request::{Consistency, ReclaimError};
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::maintenance_server::Maintenance;
 use tonic::metadata::MetadataValue;
@@ -100,6 +100,10 @@ impl Maintenance for MaintenanceService {
         match self.node.maintenance().defragment(&caller::of(&request)?).await {
             // As in etcd, the answer has no header.
             Ok(()) => Ok(Response::new(pb::DefragmentResponse { header: None })),
+            // A client would repeat the whole copy until its deadline, with the same end.
+            Err(reason @ ReclaimError::Unlinked(_)) => {
+                Err(Status::failed_precondition(format!("kvd: {reason}")))
+            }
             Err(reason) => Err(Status::unavailable(format!("kvd: {reason}"))),
         }
     }
