@@ -11,7 +11,8 @@ use kvd_kit::{programs, wait};
 use kvd_tests::backups::Backups;
 use kvd_tests::fault::bulk::fill;
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::metrics::{forget_log, metric};
+use kvd_tests::fault::metrics::{forget_log, metric, write_until};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 /// By how much the date of a write may be late on a busy machine.
 const DATING: Duration = Duration::from_secs(3);
@@ -36,6 +37,15 @@ fn restart(cluster: &mut Cluster, backups: &Backups) -> Result<()> {
 #[expect(clippy::disallowed_methods, reason = "backups are found by the time of day")]
 fn at_now() -> String {
     format!("--at={}", humantime::format_rfc3339_millis(SystemTime::now()))
+}
+
+/// Puts a file in the place of the location, or the location back. It is one step, because a member may be writing.
+fn swap_location(backups: &Backups) -> Result<()> {
+    let [location, other] = ["backups", "away"].map(|name| backups.directory.path().join(name));
+    if !other.exists() {
+        fs::write(&other, "not a directory")?;
+    }
+    Ok(renameat_with(CWD, location, CWD, other, RenameFlags::EXCHANGE)?)
 }
 
 fn doctor(cluster: &Cluster) -> Result<String> {
@@ -158,12 +168,9 @@ fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()>
         start(&backups, &["--snapshot-count=5", "--snapshot-catchup-entries=2"])?;
     let endpoint = cluster.endpoints().remove(0);
     cluster.member(0).terminate()?;
-    let (location, away) =
-        (backups.directory.path().join("backups"), backups.directory.path().join("away"));
     let unfinished = backups.files("snapshot.db")?.remove(0).with_file_name("snapshot.db#1f");
     fs::write(&unfinished, "the beginning")?;
-    fs::rename(&location, &away)?;
-    fs::write(&location, "not a directory")?;
+    swap_location(&backups)?;
     cluster.member(0).restart()?;
     let during = format!("--at={}", caller.put("key", "during the outage")?);
     (0..100).try_for_each(|_| caller.put("later", "a little").map(drop))?;
@@ -171,8 +178,7 @@ fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()>
         Ok(doctor(&cluster)?.contains("the journal of the backup fails"))
     })?;
     cluster.member(0).kill()?;
-    fs::remove_file(&location)?;
-    fs::rename(&away, &location)?;
+    swap_location(&backups)?;
     cluster.member(0).restart()?;
     wait::ok("the journal goes on", || backups.restore(&[&during]))?;
     wait::until("the interrupted upload is deleted", || Ok(!unfinished.exists()))?;
@@ -197,6 +203,40 @@ fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()>
     wait::until("doctor tells", || Ok(doctor(&cluster)?.contains("the backup has gaps (1)")))?;
     ensure!(backups.list()?.iter().filter(|span| span["gap_until"].is_string()).count() == 1);
     ensure!(backups.refusal(&[&lost])?.contains("the journal has a gap"));
+    ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("in the gap"));
+    Ok(())
+}
+
+#[test]
+fn a_leader_that_has_just_received_a_snapshot_reports_its_gap() -> Result<()> {
+    let backups = Backups::new()?;
+    let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=2", "--election-timeout=5000"];
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &backups.member_flags(&flags))?;
+    let (urls, caller) = (cluster.endpoints(), Caller::new(&cluster.endpoints())?);
+    backups.wait_for(1)?;
+    let old = caller.leader()?;
+    let new = (old + 1) % 3;
+    let id = caller.status(&urls[new])?.header.context("a header")?.member_id;
+    cluster.member(new).kill()?;
+    let writer = Caller::new(&urls[old..=old])?;
+    let before = format!("--at={}", writer.put("key", "before")?);
+    forget_log(&urls[old])?;
+
+    // The journal stands still, as it does between two of its parts.
+    swap_location(&backups)?;
+    let lost = format!("--at={}", writer.put("key", "in the gap")?);
+    write_until(&urls[old], "kvd_checkpoint_index")?;
+    cluster.member(new).restart()?;
+    wait::until("the restarted member leads", || {
+        let mut kvctl = programs::command(programs::kvctl()?);
+        kvctl.args(["move-leader", &format!("{id:x}"), "--endpoints", &urls.join(",")]).output()?;
+        Ok(caller.leader()? == new)
+    })?;
+    cluster.member(old).kill()?;
+    swap_location(&backups)?;
+    wait::until("it shows the gap", || Ok(metric(&urls[new], "kvd_backup_gaps")? == Some(1)))?;
+    ensure!(backups.refusal(&[&lost])?.contains("the journal has a gap"));
+    ensure!(backups.restore(&[&before])?.value("key")?.as_deref() == Some("before"));
     ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("in the gap"));
     Ok(())
 }
