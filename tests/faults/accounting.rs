@@ -95,7 +95,7 @@ async fn watch(
         let create = etcd::WatchCreateRequest { key: key.into(), ..Default::default() };
         etcd::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     });
-    let requests = signed(token, stream::iter(requests).chain(stream::pending()));
+    let requests = signed(token, stream::iter(requests));
     let mut responses = WatchClient::new(channel).watch(requests).await?.into_inner();
     for _ in 0..count {
         ensure!(responses.message().await?.is_some_and(|it| it.created));

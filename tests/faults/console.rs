@@ -1,4 +1,4 @@
-//! The pages of the console, as three real members serve them. No browser runs here, so the script is not tested.
+//! The pages of the console, as three real members serve them. The tier `peers` uses them in a browser.
 
 use anyhow::{Result, ensure};
 use kvd_client::proto::etcdserverpb::PutRequest;
@@ -72,6 +72,17 @@ fn screens_show_the_cluster_also_without_a_quorum() -> Result<()> {
     page(url, "key?key=/app/a", &["has no quorum", "History"])?;
     page(url, "leases", &["has no quorum", "holds"])?;
     Ok(())
+}
+
+#[test]
+fn watching_the_cluster_and_its_load_is_no_load() -> Result<()> {
+    let cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
+    let url = &cluster.endpoints()[0];
+    wait::until("no request is counted", || {
+        page(url, "", &["Healthy"])?;
+        page(url, "load", &[])?;
+        Ok(page(url, "load", &[])?.contains("No requests in the last"))
+    })
 }
 
 #[test]

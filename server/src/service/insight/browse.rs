@@ -13,7 +13,7 @@ use kvd_member::node::Node;
 use kvd_member::request::Consistency;
 use kvd_member::{Caller, User};
 use kvd_proto::insight as pb;
-use kvd_telemetry::accounts::wall_clock_ms;
+use kvd_telemetry::accounts::{tally, wall_clock_ms};
 use kvd_telemetry::ledger::directories;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -61,11 +61,9 @@ impl Browser {
         caller: &Caller,
         query: Q,
     ) -> Result<(Q::Answer, Revision), Status> {
-        self.node
-            .reader()
-            .read(caller, Consistency::Serializable, query)
-            .await
-            .map_err(status::status)
+        let found = self.node.reader().read(caller, Consistency::Serializable, query).await;
+        tally::only_in_index();
+        found.map_err(status::status)
     }
 
     pub(super) async fn about(

@@ -131,7 +131,11 @@ impl Sum {
         reply.clients.extend(clients.into_iter().map(|(names, (usage, prefixes))| {
             let [user, certificate, address] = names;
             let client = Some(pb::Client { user, certificate, address });
-            pb::ClientUsage { client, usage: Some(usage), prefix: prefixes.winner().cloned() }
+            pb::ClientUsage {
+                client,
+                usage: Some(usage),
+                prefix: prefixes.winner(usage.cost).cloned(),
+            }
         }));
         let prefixes = first(prefixes.into_iter().collect(), limit, |(_, usage)| usage.cost);
         let prefixes = prefixes.into_iter();

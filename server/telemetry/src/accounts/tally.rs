@@ -66,6 +66,12 @@ pub fn visited(keys: u64) {
     mark(|marks| marks.keys = marks.keys.saturating_add(keys));
 }
 
+/// The running call has visited its keys only in the index, which takes a fraction of the time of reading them.
+pub fn only_in_index() {
+    const KEYS_FOR_ONE: u64 = 32;
+    mark(|marks| marks.keys /= KEYS_FOR_ONE);
+}
+
 /// So many bytes of the running call's request have arrived.
 #[inline]
 pub fn received(bytes: u64) {

@@ -103,7 +103,7 @@ impl Book {
     pub(super) fn charge_watches(&mut self, ms: u64) {
         let watchers = self.watchers.entries().iter().collect();
         for watcher in heaviest(watchers, WATCHERS_CHARGED, |it| it.rank) {
-            let (name, prefix) = (|| Arc::clone(&watcher.name), watcher.value.winner());
+            let (name, prefix) = (|| Arc::clone(&watcher.name), watcher.value.winner(watcher.rank));
             let usage = Usage::of_watches(watcher.rank, ms);
             charge(&mut self.running, watcher.hash, name, prefix, &usage);
         }

@@ -51,7 +51,7 @@ impl Window {
 }
 
 fn line<N>((name, (sum, watches)): (&Name, (Sum, u64)), named: fn(&[u8]) -> N) -> Line<N> {
-    let prefix = sum.prefixes.winner().map(|prefix| Prefix::from_bytes(prefix));
+    let prefix = sum.prefixes.winner(sum.usage.cost).map(|prefix| Prefix::from_bytes(prefix));
     Line { name: named(name), usage: sum.usage, watches, prefix }
 }
 

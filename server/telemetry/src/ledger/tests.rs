@@ -136,6 +136,20 @@ fn a_client_is_shown_with_the_prefix_of_most_of_its_cost() {
 }
 
 #[test]
+fn a_client_without_a_main_prefix_is_shown_without_one() {
+    let (mut ledger, spread, keyless) = (Ledger::new(START), user("a"), user("b"));
+    for job in 0..300 {
+        request(&mut ledger, START, &spread, &format!("/jobs/{job}/state"));
+        ledger.charge(START, &keyless, None, &REQUEST, None);
+    }
+    for client in [spread, keyless] {
+        (0..10).for_each(|_| request(&mut ledger, START + 1000, &client, "/last/1"));
+    }
+    let prefixes = ledger.window(START + 2000, 5).clients(9).into_iter().map(|it| it.prefix);
+    assert_eq!(prefixes.collect::<Vec<_>>(), [None, None]);
+}
+
+#[test]
 fn the_slowest_requests_stay_for_some_minutes() {
     let (mut ledger, client) = (Ledger::new(START), user("a"));
     for number in 0..1000 {

@@ -68,40 +68,47 @@ impl Usage {
     }
 }
 
-/// Finds the candidate with more than half of all weight, if there is one (Boyer and Moore's majority vote). Otherwise it
-/// ends with one of the others.
+/// Finds the candidate with more than half of all weight (Boyer and Moore's majority vote). The votes pass only once, so
+/// it can miss a narrow majority.
 #[derive(Clone, Debug)]
 pub struct Majority<T> {
     leader: Option<T>,
     lead: u64,
+    /// The leader's weight since it took the lead. Without a majority, any candidate can end as the leader.
+    weight: u64,
 }
 
 impl<T> Default for Majority<T> {
     fn default() -> Self {
-        Self { leader: None, lead: 0 }
+        Self { leader: None, lead: 0, weight: 0 }
     }
 }
 
 impl<T: Clone + PartialEq> Majority<T> {
     /// Counts a vote.
     pub fn vote(&mut self, candidate: &T, weight: u64) {
-        if self.leader.as_ref() == Some(candidate) {
-            self.lead = self.lead.saturating_add(weight);
-        } else if self.leader.is_none() || weight > self.lead {
-            *self = Self { leader: Some(candidate.clone()), lead: weight.abs_diff(self.lead) };
-        } else {
-            self.lead -= weight;
-        }
+        self.count(candidate, weight, weight);
     }
 
     pub(super) fn add(&mut self, other: &Self) {
         if let Some(leader) = &other.leader {
-            self.vote(leader, other.lead);
+            self.count(leader, other.lead, other.weight);
         }
     }
 
-    /// The winner; `None` without votes.
-    pub fn winner(&self) -> Option<&T> {
-        self.leader.as_ref()
+    fn count(&mut self, candidate: &T, lead: u64, weight: u64) {
+        if self.leader.as_ref() == Some(candidate) {
+            self.lead = self.lead.saturating_add(lead);
+            self.weight = self.weight.saturating_add(weight);
+        } else if self.leader.is_none() || lead > self.lead {
+            *self = Self { leader: Some(candidate.clone()), lead: lead - self.lead, weight };
+        } else {
+            self.lead -= lead;
+        }
+    }
+
+    /// The candidate that is known to have more than half of this total, which includes abstentions.
+    pub fn winner(&self, total: u64) -> Option<&T> {
+        self.leader.as_ref().filter(|_| self.weight > total / 2)
     }
 }
