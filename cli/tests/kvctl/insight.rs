@@ -99,7 +99,7 @@ fn with_users() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Starts a proxy, and returns its URL. The path `/kvd` leads to the first member, `/down` to a member that is down, and
+/// Starts a proxy, and returns its URL. The path `/m/up` leads to the first member, `/m/down` to a member that is down, and
 /// any other to a server without the called service.
 fn proxy(runtime: &Runtime, cluster: &Cluster) -> Result<String> {
     let _inside = runtime.enter();
@@ -108,11 +108,11 @@ fn proxy(runtime: &Runtime, cluster: &Cluster) -> Result<String> {
         let (channel, mut request) = (member.channel(), request.map(Body::new));
         async move {
             let mut response = Response::new(Body::empty());
-            if let Some(path) = request.uri().path().strip_prefix("/kvd/") {
+            if let Some(path) = request.uri().path().strip_prefix("/m/up/") {
                 *request.uri_mut() = format!("/{path}").parse().expect("it was a path");
                 let forwarded = channel.oneshot(request).await;
                 response = forwarded.unwrap_or_else(|it| Status::from_error(it.into()).into_http());
-            } else if request.uri().path().starts_with("/down/") {
+            } else if request.uri().path().starts_with("/m/down/") {
                 *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
             } else {
                 response = Status::unimplemented("unknown service").into_http();
@@ -258,7 +258,7 @@ fn the_console_follows_changes_through_a_proxy_with_paths() -> Result<()> {
     let (runtime, cluster) = (Runtime::new()?, start(1)?);
     run(&cluster, &["put k precious"])?;
     let proxy = proxy(&runtime, &cluster)?;
-    let console = Console::start(&mut at(&format!("{proxy}/down,{proxy}/kvd")))?;
+    let console = Console::start(&mut at(&format!("{proxy}/m/down,{proxy}/m/up")))?;
     console.shows("", "precious")?;
     let changes = console.send("/console/changes?prefix=k&from=2", &console.key_header(), "")?;
     let mut lines = BufReader::new(changes).lines().map_while(Result::ok);

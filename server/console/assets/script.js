@@ -51,7 +51,11 @@ function request(url) {
     call.responseType = "document";
     call.timeout = TIMEOUT;
     for (const [name, value] of Object.entries(credentials())) call.setRequestHeader(name, value);
-    call.onloadend = () => resolve(call.responseXML?.getElementById("main") ? call.responseXML : null);
+    call.onloadend = () => {
+      // During an outage, old data with its age says more than an error.
+      const keepsData = call.status === 503 && url === shownAddress && !element("trouble") && !element("login");
+      resolve(!keepsData && call.responseXML?.getElementById("main") ? call.responseXML : null);
+    };
     call.send();
   });
 }

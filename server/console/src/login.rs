@@ -8,6 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
 use kvd_proto::etcdserverpb::AuthenticateRequest;
 use kvd_proto::etcdserverpb::auth_client::AuthClient;
+use tonic::Code;
 
 use crate::link::Query;
 use crate::page::Console;
@@ -30,10 +31,20 @@ pub(crate) async fn log_in(
         let form = Query::parse(&String::from_utf8_lossy(&form));
         let login =
             AuthenticateRequest { name: form.text("name"), password: form.text("password") };
-        Ok(AuthClient::new(viewer).authenticate(login).await?.into_inner().token)
+        match AuthClient::new(viewer).authenticate(login).await {
+            Err(status) if status.code() == Code::ResourceExhausted => Err(Trouble::Invalid(
+                "Too many logins have failed or wait. Try again later.".to_owned(),
+            )),
+            answer => Ok(answer?.into_inner().token),
+        }
     });
     match token.await {
         Ok(token) => token.into_response(),
+        // The member's own copy of the users may have a password that was changed since.
+        Err(trouble @ Trouble::Unavailable(_)) => {
+            (trouble.status(), format!("A login needs a quorum. {}", trouble.text()))
+                .into_response()
+        }
         Err(trouble) => (trouble.status(), trouble.text().to_owned()).into_response(),
     }
 }

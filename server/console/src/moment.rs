@@ -19,7 +19,7 @@ pub(crate) async fn revision(
     query: &Query,
 ) -> Result<Option<i64>, Trouble> {
     let text = query.text("at");
-    if text.trim().is_empty() {
+    if matches!(text.trim(), "" | "now") {
         return Ok(None);
     }
     let now = SystemTime::UNIX_EPOCH + Duration::from_millis(about.now_ms);

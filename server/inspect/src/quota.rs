@@ -3,7 +3,7 @@
 use kvd_proto::quota::Scope;
 use kvd_proto::quota::scope::Of;
 
-use crate::shell::word;
+use crate::shell::{command, word};
 
 /// `prefix` with the prefix, or `user` with the user's name.
 #[must_use]
@@ -21,4 +21,14 @@ pub fn name(scope: &Scope) -> (&'static str, &[u8]) {
 pub fn named(scope: &Scope) -> String {
     let (kind, name) = name(scope);
     format!("{kind} {}", word(name))
+}
+
+/// The command that sets these limits, unless no shell can pass the quota's name.
+#[must_use]
+pub fn setting(of: &Of, limits: &str) -> Option<String> {
+    match of {
+        Of::Prefix(prefix) => command("kvctl quota set", prefix, limits),
+        Of::User(name) => (!name.contains('\0'))
+            .then(|| format!("kvctl quota set --for-user={} {limits}", word(name.as_bytes()))),
+    }
 }

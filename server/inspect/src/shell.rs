@@ -39,6 +39,12 @@ pub fn with_flags(argument: &[u8], flags: &str) -> String {
     line.trim_ascii().to_owned()
 }
 
+/// A command to paste; `None` if its argument has a NUL byte. The argument would end there, and name another key.
+#[must_use]
+pub fn command(name: &str, argument: &[u8], flags: &str) -> Option<String> {
+    (!argument.contains(&0)).then(|| format!("{name} {}", with_flags(argument, flags)))
+}
+
 /// The assignment of a variable. The value has etcdctl's double quotes, unless a shell would change it in them.
 #[must_use]
 pub fn variable(name: &str, value: &str) -> String {

@@ -49,13 +49,13 @@ impl Screen for Cluster {
         findings.extend(self.quotas.iter().flat_map(doctor::quotas));
         findings.sort_by_key(|finding| !finding.is_problem);
         let is_cut_off = about.stale_ms.is_some();
-        let problems = findings.iter().filter(|finding| finding.is_problem).count();
-        let (mood, health) = health(&view, is_cut_off, problems as u64);
+        let problems = &findings[..findings.partition_point(|finding| finding.is_problem)];
+        let (mood, health) = health(&view, is_cut_off, problems);
         json!({
             "mood": mood,
             "health": health,
             "term": view.term,
-            "keys": view.keys.map(|keys| units::count(whole(keys))),
+            "keys": view.keys.filter(|_| about.is_root).map(|keys| units::count(whole(keys))),
             "facts": facts(&view, about.now_ms),
             "members": view.rows.iter().map(|row| member(&view, row, is_cut_off)).collect::<Vec<_>>(),
             "leaders": self.leaders(&view, about),
@@ -94,7 +94,7 @@ impl Cluster {
 }
 
 /// The class of the headline, and its sentence.
-fn health(view: &View, is_cut_off: bool, problems: u64) -> (&'static str, String) {
+fn health(view: &View, is_cut_off: bool, problems: &[Finding]) -> (&'static str, String) {
     let voters: Vec<_> = view.rows.iter().filter(|row| !row.is_learner).collect();
     let answering = voters.iter().filter(|row| row.state.is_ok()).count();
     let counts = format!("{answering} of {} answer", counted(voters.len() as u64, "voter"));
@@ -113,8 +113,8 @@ fn health(view: &View, is_cut_off: bool, problems: u64) -> (&'static str, String
         _ => format!("the cluster tolerates {}", counted(spare as u64, "failure")),
     };
     match problems {
-        0 => ("good", format!("Healthy: {counts}, and {tolerance}.")),
-        _ => ("warn", format!("{}: {counts}, and {tolerance}.", counted(problems, "problem"))),
+        [] => ("good", format!("Healthy: {counts}, and {tolerance}.")),
+        [first, ..] => ("warn", format!("Problem: {}; {counts}, and {tolerance}.", first.what)),
     }
 }
 
@@ -160,6 +160,7 @@ fn member(view: &View, row: &Row, is_cut_off: bool) -> Value {
         "name": name(row),
         "endpoint": units::name(&row.endpoint),
         "error": row.state.as_ref().err().map(|error| units::name(error)),
+        "is_learner": row.is_learner,
         "role": state.map(|state| if state.part == "leader" && is_cut_off { "last leader" } else { state.part }),
         "version": state.map(|state| units::name(&state.version)),
         "lag": state.and_then(|state| state.behind).map(units::count),

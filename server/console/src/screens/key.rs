@@ -83,9 +83,9 @@ impl Screen for Key {
             "reveal": self.link(&[("reveal", b"1")]).filter(|_| is_hidden),
             "hide": self.link(&[("reveal", b"")]).filter(|_| is_secret && !is_hidden),
             "value": self.shown.as_ref().filter(|_| !is_hidden).map(|shown| self.value(shown)),
-            "get": format!("kvctl get {}", shell::with_flags(&self.key, &flags)),
-            "restore": restore.map(|at| format!("kvctl undelete {}", shell::with_flags(&self.key, &format!("--at {at}")))),
-            "history": self.history.changes.iter().map(|change| self.row(change)).collect::<Vec<_>>(),
+            "get": shell::command("kvctl get", &self.key, &flags),
+            "restore": restore.and_then(|at| shell::command("kvctl undelete", &self.key, &format!("--at {at}"))),
+            "history": self.history.changes.iter().map(|change| self.row(change, about)).collect::<Vec<_>>(),
             "older": older.and_then(|last| self.link(&[("upto", (last.revision - 1).to_string().as_bytes())])),
             "newest": self.link(&[("upto", b"")]).filter(|_| self.query.has("upto")),
             "compacted": Some(about.compact_revision).filter(|at| *at > 0 && !self.history.more),
@@ -126,10 +126,12 @@ impl Key {
         })
     }
 
-    fn row(&self, change: &Change) -> Value {
+    fn row(&self, change: &Change, about: &AboutReply) -> Value {
+        // The last change before a compaction can be read only at the compaction's revision.
+        let readable_at = change.revision.max(about.compact_revision);
         json!({
             "revision": change.revision,
-            "link": self.link(&[("at", change.revision.to_string().as_bytes())]),
+            "link": self.link(&[("at", readable_at.to_string().as_bytes())]),
             "is_current": self.change.is_some_and(|shown| shown.revision == change.revision),
             "is_deletion": change.is_deletion,
             "size": units::size(change.bytes),

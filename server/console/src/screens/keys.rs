@@ -79,7 +79,7 @@ impl Screen for Keys {
             "next": next.and_then(|next| here("from", next)),
             "watch": here("live", b"1"),
             "changes": link("changes", &[("prefix", prefix)]).filter(|_| self.is_live),
-            "restore": (!prefix.is_empty()).then(|| format!("kvctl undelete {}", shell::with_flags(prefix, &flags))),
+            "restore": shell::command("kvctl undelete", prefix, &flags).filter(|_| !prefix.is_empty()),
         })
     }
 }

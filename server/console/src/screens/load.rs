@@ -1,10 +1,11 @@
 //! The screen of the load: which clients and prefixes cause it, what the prefixes store, and the slowest requests.
 
-use kvd_inspect::{shell, text};
+use kvd_inspect::{quota, text};
 use kvd_proto::insight::{
     AboutReply, Client, ClientUsage, LoadReply, LoadRequest, PrefixSize, SizesReply, SizesRequest,
     SlowRequest, Usage,
 };
+use kvd_proto::quota::scope::Of;
 use serde_json::{Value, json};
 
 use super::timeline;
@@ -57,7 +58,10 @@ impl Screen for Load {
             .map(|it| json!({ "prefix": prefix(&it.prefix), "usage": self.usage(it.usage) }));
         let missing =
             load.missing.iter().map(|it| [units::name(&it.member), units::name(&it.error)]);
+        let listed: u64 = load.prefixes.iter().filter_map(|it| it.usage).map(|it| it.cost).sum();
+        let cost = load.total.unwrap_or_default().cost;
         json!({
+            "unlisted": percent(cost.saturating_sub(listed), cost),
             "periods": periods,
             "covered": units::span(load.covered_ms),
             "total": self.usage(load.total),
@@ -98,12 +102,11 @@ impl Load {
         if percent(usage.cost, total.cost) < 50 || usage.bytes_in <= usage.bytes_out || half < 50 {
             return None;
         }
-        let flags = format!("--rate {half}");
         let scope = match first.client.as_ref()?.user.as_str() {
-            "" => shell::with_flags(first.prefix.as_ref().filter(|it| !it.is_empty())?, &flags),
-            user => format!("--for-user={} {flags}", shell::word(user.as_bytes())),
+            "" => Of::Prefix(first.prefix.clone().filter(|it| !it.is_empty())?),
+            user => Of::User(user.to_owned()),
         };
-        Some(format!("kvctl quota set {scope}"))
+        quota::setting(&scope, &format!("--rate {half}"))
     }
 
     fn size(&self, of: &PrefixSize) -> Value {

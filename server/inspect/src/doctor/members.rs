@@ -46,7 +46,7 @@ pub fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
         findings.extend(distant(view));
         findings.extend(super::backups::findings(view));
         let answers = unexplained().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
-        findings.extend(answers.flat_map(|(row, state)| of_member(&name(row), state)));
+        findings.extend(answers.flat_map(|(row, state)| of_member(row, state)));
     }
     // The sort keeps the order of equals.
     findings.sort_by_key(|finding| !finding.is_problem);
@@ -59,6 +59,7 @@ fn silent(row: &Row, refused: &[&str]) -> Option<Finding> {
         true => {
             "`kvctl tls inspect` with its address shows its certificate; `kvctl tls rotate --only` with its name makes a new one"
         }
+        false if reason.ends_with("user name is empty") => "authentication is on: add --user",
         false => {
             "start it; if it runs, its log and /readyz say why it waits; if its host is lost, run `kvctl member replace` on a new one"
         }
@@ -187,7 +188,8 @@ fn versions(view: &View) -> Option<Finding> {
 }
 
 /// The findings in a member's own answer.
-fn of_member(name: &str, state: &State) -> Vec<Finding> {
+fn of_member(row: &Row, state: &State) -> Vec<Finding> {
+    let name = name(row);
     let mut findings: Vec<Finding> = Vec::new();
     for error in &state.errors {
         let error = text::key(error.as_bytes());
@@ -201,7 +203,7 @@ fn of_member(name: &str, state: &State) -> Vec<Finding> {
     } else if state.part == "learner" {
         findings.push(advice(
             format!("{name} is a learner: it has the data, but no vote"),
-            "run `kvctl member promote` with its id",
+            format!("run `kvctl member promote {:x}`", row.id),
         ));
     }
     #[expect(clippy::cast_precision_loss, reason = "only the proportion is of interest")]

@@ -3,7 +3,7 @@
 use kvd_proto::quota::{Quota, QuotaListReply};
 
 use super::{Finding, advice, problem};
-use crate::quota::named;
+use crate::quota::{named, setting};
 
 /// Part of a limit from which a quota is nearly full, in percent.
 const NEARLY_FULL: u128 = 80;
@@ -21,17 +21,27 @@ fn findings(quota: &Quota) -> impl Iterator<Item = Finding> {
     let limits = quota.limits.unwrap_or_default();
     let name = named(&quota.scope.clone().unwrap_or_default());
     let resources = [
-        ("bytes", quota.used_bytes, limits.bytes, "delete keys and run `kvctl compaction`"),
+        (
+            "bytes",
+            quota.used_bytes,
+            limits.bytes,
+            "delete keys and run `kvctl compaction REVISION`",
+        ),
         ("keys", quota.used_keys, limits.keys, "delete keys"),
     ];
     resources.into_iter().filter_map(move |(what, used, limit, remedy)| {
         // A limit of zero is meant to refuse everything.
         let percent = (100 * u128::from(used)).checked_div(limit?.into())?;
         let kind = if percent >= FULL { problem } else { advice };
+        let higher = format!("--{what} {}", used.max(limit?).saturating_mul(2));
+        // A backtick in the name would end the command early.
+        let raise = quota.scope.as_ref().and_then(|it| setting(it.of.as_ref()?, &higher));
+        let raise = raise.filter(|it| !it.contains('`'));
+        let raise = raise.map(|it| format!(" with `{it}`")).unwrap_or_default();
         (percent >= NEARLY_FULL).then(|| {
             kind(
                 format!("the quota for {name} has used {percent} % of its {what}"),
-                format!("{remedy}, or raise the limit with `kvctl quota set --{what}`"),
+                format!("{remedy}, or raise the limit{raise}"),
             )
         })
     })
