@@ -6,6 +6,7 @@
 mod addresses;
 mod backlog;
 mod balancers;
+mod console;
 mod crowd;
 mod disk_full;
 mod doctor;

@@ -8,6 +8,7 @@ mod backups;
 mod certificates;
 mod chart;
 mod clients;
+mod console;
 mod data_dir;
 mod encryption;
 mod etcdctl;

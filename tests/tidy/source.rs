@@ -12,7 +12,7 @@ pub(crate) struct File {
     pub(crate) text: String,
 }
 
-/// All files except those that cargo, git or libFuzzer made.
+/// All files except those that cargo, npm, git or libFuzzer made.
 pub(crate) fn files() -> Vec<File> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lie in the tree");
     let mut found = Vec::new();
@@ -40,7 +40,8 @@ pub(crate) fn rust_files() -> Vec<File> {
 fn collect(folder: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        if ["target", ".git", "corpus", "artifacts"].iter().any(|made| entry.file_name() == *made) {
+        let made = ["target", "node_modules", ".git", "corpus", "artifacts"];
+        if made.iter().any(|made| entry.file_name() == *made) {
             continue;
         }
         if entry.file_type()?.is_dir() {
