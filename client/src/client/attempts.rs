@@ -176,8 +176,12 @@ impl Client {
             return Err(Error::Refused { code: Code::ResourceExhausted, text });
         }
         let mut story = self.begin(effect).await?;
+        // Earlier calls may have left a backoff that is longer than this call. It still makes one attempt.
+        let mut first_pause_max =
+            Some(story.deadline.saturating_duration_since(Instant::now()) / 2);
         loop {
             let (endpoint, pause) = self.balance().pick();
+            let pause = first_pause_max.take().map_or(pause, |max| pause.min(max));
             if !pause.is_zero() {
                 if Instant::now() + pause >= story.deadline {
                     return Err(story.give_up());

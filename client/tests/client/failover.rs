@@ -51,6 +51,19 @@ async fn a_write_that_could_not_be_sent_goes_elsewhere() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_call_that_is_shorter_than_the_backoff_makes_an_attempt() -> Result<()> {
+    let (refusing, _socket) = refusing()?;
+    let refusing = refusing.to_string();
+    let options = Options::new([refusing.clone()]).request_timeout(Duration::from_millis(600));
+    let client = Client::lazy(options)?;
+    for _ in 0..5 {
+        let error = client.get("k").await.expect_err("no member listens").to_string();
+        assert!(error.contains(&refusing), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_write_that_a_stopping_server_turned_away_goes_elsewhere() -> Result<()> {
     let cluster = start(1)?;
     let good = address(&cluster.members()[0]);
