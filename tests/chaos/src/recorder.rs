@@ -50,13 +50,13 @@ pub(crate) struct Line<'a> {
 
 impl Recorder {
     /// Starts the clock, and writes the history to this file.
-    pub(crate) fn create(history: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn create(history: &Path, interval: Nanos) -> anyhow::Result<Self> {
         let file = File::create(history).with_context(|| history.display().to_string())?;
         let inner = Recorded {
             now: 0,
             checker: checker(),
             series: Series::default(),
-            tally: Tally::new(),
+            tally: Tally::new(interval),
             history: BufWriter::new(file),
             index: 0,
             written: Ok(()),
@@ -97,7 +97,7 @@ impl Recorded {
     /// A request has ended now.
     pub(crate) fn count(&mut self, begun: Nanos, ending: Ending, wrote: bool) {
         self.series.record(begun, self.now, ending);
-        self.tally.record(self.now, ending, wrote);
+        self.tally.record(begun, self.now, ending, wrote);
     }
 
     /// Frees what the checker keeps for requests that can no longer take effect.

@@ -62,8 +62,8 @@ fn exercise(
     let mut cluster =
         Cluster::start(&orders, scratch.path(), folder).context("starting the cluster")?;
     let shared = Arc::new(Shared {
+        recorder: Recorder::create(history, workload::interval(&orders))?,
         orders,
-        recorder: Recorder::create(history)?,
         options: cluster.options.clone(),
         scratch: scratch.path().to_owned(),
         stop: tokio::sync::watch::Sender::new(false),

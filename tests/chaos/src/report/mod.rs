@@ -64,7 +64,7 @@ pub struct FaultRow {
     pub times: u64,
     /// The longest time without an acknowledged write.
     pub longest_gap: Duration,
-    /// The number of requests during the fault.
+    /// The number of requests during the fault, with those that were due while a failing one lasted.
     pub requests: u64,
     /// How many of these requests failed.
     pub failed: u64,

@@ -115,11 +115,15 @@ async fn work(workload: Workload, mut session: Session, lane: Arc<Lane>) {
     }
 }
 
+/// The mean time between two operations of a client, in nanoseconds.
+pub(crate) fn interval(orders: &Orders) -> u64 {
+    let clients = (orders.workloads.len() * orders.members * CLIENTS_PER_MEMBER) as u64;
+    clients * 1_000_000_000 / u64::from(orders.settings.rate)
+}
+
 /// Waits for one to three ticks. All clients have the same ticks, so their operations overlap even at a low rate.
 async fn pace(session: &mut Session) -> bool {
-    let orders = &session.shared.orders;
-    let clients = (orders.workloads.len() * orders.members * CLIENTS_PER_MEMBER) as u64;
-    let tick = clients * 1_000_000_000 / u64::from(orders.settings.rate) / 2;
+    let tick = interval(&session.shared.orders) / 2;
     let now = session.shared.recorder.with(|it| it.now);
     let wait = tick * session.random.random_range(1..=3) - now % tick;
     session.shared.rest(Duration::from_nanos(wait)).await
