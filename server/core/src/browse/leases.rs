@@ -176,13 +176,14 @@ impl Leases {
         reader: &Reader<'_>,
         has_more: &mut bool,
     ) -> Result<BTreeMap<Bytes, Counted>, ReadError> {
-        let (mut queues, mut place) =
-            (BTreeMap::<Bytes, Counted>::new(), Some((LeaseId(i64::MIN), None)));
-        while let Some(from) = place {
-            reader.looked_at(INDEX_PAGE_KEYS)?;
-            let mut claims = Vec::new();
-            place = claims_from(reader, from, &mut claims);
-            for (lease, key, name_bytes) in claims {
+        let (mut queues, mut from) = (BTreeMap::<Bytes, Counted>::new(), Bound::Unbounded);
+        loop {
+            let claims: Vec<_> =
+                reader.shared.read().leases.claims(from).take(INDEX_PAGE_KEYS).collect();
+            let Some((last, _)) = claims.last() else { break };
+            from = Bound::Excluded(last.clone());
+            reader.looked_at(claims.len())?;
+            for ((lease, key), name_bytes) in claims {
                 let prefix = Bytes::from_owner(Arc::clone(&key)).slice(..=name_bytes);
                 let name = prefix.slice(..name_bytes);
                 let is_new = !queues.contains_key(&name);
@@ -204,42 +205,4 @@ impl Leases {
         }
         Ok(queues)
     }
-}
-
-/// A lease, and the last of its keys that was visited.
-type Place = (LeaseId, Option<Arc<[u8]>>);
-
-/// Visits a page of leases and their keys, and adds the keys that end with their lease's id, each with the length of its
-/// name. Returns where to continue.
-fn claims_from(
-    reader: &Reader<'_>,
-    (from, mut after): Place,
-    claims: &mut Vec<(LeaseId, Arc<[u8]>, usize)>,
-) -> Option<Place> {
-    let (keys, mut visited) = (reader.shared.read(), 0);
-    for (id, lease) in keys.leases.from(Bound::Included(from)) {
-        if visited >= INDEX_PAGE_KEYS {
-            return Some((id, None));
-        }
-        visited += 1;
-        let after = after.take().filter(|_| id == from);
-        let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        for key in lease.keys.range::<[u8], _>((start, Bound::Unbounded)) {
-            claims.extend(name_bytes(key, id).map(|name| (id, Arc::clone(key), name)));
-            visited += 1;
-            if visited >= INDEX_PAGE_KEYS {
-                return Some((id, Some(Arc::clone(key))));
-            }
-        }
-    }
-    None
-}
-
-/// The length of the name in a key that ends with a slash and this id. Go writes a negative id with a sign.
-fn name_bytes(key: &[u8], lease: LeaseId) -> Option<usize> {
-    let digits = key.iter().rev().take(18).position(|byte| *byte == b'/')?;
-    let id = str::from_utf8(&key[key.len() - digits..]).ok()?;
-    let id = i128::from_str_radix(id, 16).ok()?;
-    (id == i128::from(lease.0) || id == i128::from(lease.0.cast_unsigned()))
-        .then(|| key.len() - digits - 1)
 }

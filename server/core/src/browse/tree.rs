@@ -11,7 +11,7 @@ use crate::auth::Need;
 use crate::ids::Revision;
 use crate::limits::{ANSWER_KEY_BYTES, INDEX_PAGE_KEYS};
 use crate::meter::Meter;
-use crate::mvcc::index::KeyEntry;
+use crate::mvcc::index::{KeyEntry, Version};
 use crate::mvcc::read::Reader;
 use crate::query::{Query, QueryResult};
 use crate::range::KeyRange;
@@ -99,17 +99,13 @@ impl Query for Children {
             Ok(at) => at,
             Err(rejection) => return Ok(Err(rejection)),
         };
-        let range = match with_prefix(&self.prefix) {
-            KeyRange::Between { start, end } => {
-                KeyRange::Between { start: start.max(self.from.clone()), end }
-            }
-            open => KeyRange::From(open.start().max(&self.from).clone()),
-        };
         let (mut level, mut bytes) = (Level { revision: at, children: Vec::new(), next: None }, 0);
         // A slash at the very start of a key begins no directory.
         let skipped = self.prefix.len().max(1);
-        sized(&reader, &range, at, |key, entry, size| {
-            let changed = entry.at(at).map_or(at, |version| version.main());
+        let directory = |key: &[u8]| {
+            key.iter().skip(skipped).position(|byte| *byte == b'/').map(|at| skipped + at + 1)
+        };
+        sized(&reader, (&self.prefix, &self.from), at, directory, |key, size, changed| {
             let is_full = level.children.len() >= self.limit || bytes >= PAGE_KEY_BYTES;
             match level.children.last_mut() {
                 Some(last) if last.is_directory && key.starts_with(&last.path) => {
@@ -124,13 +120,13 @@ impl Query for Children {
                     return ControlFlow::Break(());
                 }
                 _ => {
-                    let slash = key.iter().skip(skipped).position(|byte| *byte == b'/');
-                    let end = slash.map_or(key.len(), |slash| skipped + slash + 1);
+                    let directory = directory(key);
+                    let end = directory.unwrap_or(key.len());
                     let path = Bytes::from_owner(Arc::clone(key)).slice(..end);
                     bytes += end;
                     level.children.push(Child {
                         path,
-                        is_directory: slash.is_some(),
+                        is_directory: directory.is_some(),
                         size,
                         changed,
                     });
@@ -149,6 +145,8 @@ impl Query for Children {
 pub struct Sizes {
     /// The short prefix that names a key's group. No key that begins with a group's name may have a shorter one.
     pub group: fn(&[u8]) -> &[u8],
+    /// Whether all keys that begin with this name are known to be in its group.
+    pub is_innermost: fn(&[u8]) -> bool,
     /// The most groups.
     pub limit: usize,
 }
@@ -176,7 +174,10 @@ impl Query for Sizes {
         };
         // Keys come in order, so only the groups around the last key can still grow. The others are complete.
         let (mut found, mut open) = (SizesFound::default(), Vec::<(Bytes, Size)>::new());
-        sized(&view.reader(access), &KeyRange::all(), view.revision(), |key, _, size| {
+        let innermost = |key: &[u8]| {
+            Some((self.group)(key)).filter(|it| (self.is_innermost)(it)).map(<[u8]>::len)
+        };
+        sized(&view.reader(access), (b"", b""), view.revision(), innermost, |key, size, _| {
             while let Some(complete) = open.pop_if(|(name, _)| !key.starts_with(name)) {
                 found.groups.push(complete);
             }
@@ -197,25 +198,56 @@ impl Query for Sizes {
     }
 }
 
-/// Visits the keys of a range that are live or have history at a revision. `visit` runs while the index is locked.
+/// Visits the keys with a prefix, from a key on, that are live or have history at a revision. `visit` gets a key, its size
+/// and its last change, and runs while the index is locked.
+///
+/// Neighbours that share as many bytes as `common` says may come as one, with their sum. Their end is found by a binary
+/// search, because reading the bytes of a key costs a cache miss, and that is most of the time of a walk.
 fn sized(
     reader: &Reader<'_>,
-    range: &KeyRange,
+    (prefix, from): (&[u8], &[u8]),
     at: Revision,
-    mut visit: impl FnMut(&Arc<[u8]>, &KeyEntry, Size) -> ControlFlow<()>,
+    common: impl Fn(&[u8]) -> Option<usize>,
+    mut visit: impl FnMut(&Arc<[u8]>, Size, Revision) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
-    let (mut after, mut goes_on) = (None::<Arc<[u8]>>, true);
-    while goes_on {
+    let range = KeyRange::From(Bytes::copy_from_slice(prefix.max(from)));
+    let mut after = None::<Arc<[u8]>>;
+    loop {
         reader.looked_at(INDEX_PAGE_KEYS)?;
         let keys = reader.shared.read();
-        after = keys.index.page(range, after.as_deref(), INDEX_PAGE_KEYS, false, |key, entry| {
-            if goes_on && let Some(size) = Size::of(entry, at, reader.compacted) {
-                goes_on = visit(key, entry, size).is_continue();
-            }
+        let mut page = Vec::with_capacity(INDEX_PAGE_KEYS);
+        after = keys.index.page(&range, after.as_deref(), INDEX_PAGE_KEYS, false, |key, entry| {
+            page.push((key, entry));
         });
-        goes_on &= after.is_some();
+        let within = leading(&page, prefix);
+        let mut rest = &page[..within];
+        while let [(key, _), ..] = rest {
+            let run;
+            (run, rest) =
+                rest.split_at(common(key).map_or(1, |bytes| leading(rest, &key[..bytes])));
+            let (mut sum, mut changed) = (Size::default(), None);
+            for (_, entry) in run {
+                if let Some(size) = Size::of(entry, at, reader.compacted) {
+                    sum.add(size);
+                    changed = changed.max(entry.at(at).map(Version::main));
+                }
+            }
+            if changed.is_some_and(|changed| visit(key, sum, changed).is_break()) {
+                return Ok(());
+            }
+        }
+        if after.is_none() || within < page.len() {
+            return Ok(());
+        }
     }
-    Ok(())
+}
+
+/// How many keys have a prefix. None may sort before it.
+fn leading(keys: &[(&Arc<[u8]>, &KeyEntry)], prefix: &[u8]) -> usize {
+    match keys.last() {
+        Some((last, _)) if last.starts_with(prefix) => keys.len(),
+        _ => keys.partition_point(|(key, _)| key.starts_with(prefix)),
+    }
 }
 
 /// The changes of a key that are not compacted, the newest first.

@@ -68,7 +68,12 @@ pub struct LeaseInfo {
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     leases: BTreeMap<LeaseId, Lease>,
+    /// The keys of locks and elections, each with the length of its name. They are few among millions of leased keys.
+    claims: BTreeMap<Attached, usize>,
 }
+
+/// A lease and one of its keys.
+type Attached = (LeaseId, Arc<[u8]>);
 
 #[derive(Debug)]
 pub(crate) struct Lease {
@@ -100,6 +105,11 @@ impl Leases {
         self.leases.range((start, Bound::Unbounded)).map(|(id, lease)| (*id, lease))
     }
 
+    /// The keys that consist of a name, a slash and their lease's id, each with the length of that name.
+    pub(crate) fn claims(&self, start: Bound<Attached>) -> impl Iterator<Item = (Attached, usize)> {
+        self.claims.range((start, Bound::Unbounded)).map(|(claim, name)| (claim.clone(), *name))
+    }
+
     pub(crate) fn grant(&mut self, id: LeaseId, terms: LeaseTerms) {
         self.leases.insert(id, Lease { terms, keys: BTreeSet::new(), key_bytes: 0 });
     }
@@ -109,7 +119,11 @@ impl Leases {
     }
 
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Lease> {
-        self.leases.remove(&id)
+        let lease = self.leases.remove(&id)?;
+        for key in &lease.keys {
+            self.claims.remove(&(id, Arc::clone(key)));
+        }
+        Some(lease)
     }
 
     /// The first key of a lease that is not before `from`.
@@ -123,6 +137,7 @@ impl Leases {
     pub(crate) fn attach(&mut self, id: LeaseId, key: Arc<[u8]>) -> bool {
         self.leases.get_mut(&id).is_some_and(|lease| {
             let bytes = key.len() as u64;
+            self.claims.extend(name_bytes(&key, id).map(|name| ((id, Arc::clone(&key)), name)));
             lease.key_bytes += if lease.keys.insert(key) { bytes } else { 0 };
             true
         })
@@ -131,9 +146,10 @@ impl Leases {
     /// Detaches a key; does nothing if it wasn't attached.
     pub(crate) fn detach(&mut self, id: LeaseId, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id)
-            && lease.keys.remove(key)
+            && let Some(key) = lease.keys.take(key)
         {
             lease.key_bytes -= key.len() as u64;
+            self.claims.remove(&(id, key));
         }
     }
 
@@ -142,4 +158,13 @@ impl Leases {
         let keys = lease.keys.iter().map(|key| Bytes::from_owner(Arc::clone(key))).collect();
         Some(LeaseInfo { id, terms: lease.terms, keys })
     }
+}
+
+/// The length of the name in a key that ends with a slash and this id. Go writes a negative id with a sign.
+fn name_bytes(key: &[u8], lease: LeaseId) -> Option<usize> {
+    let digits = key.iter().rev().take(18).position(|byte| *byte == b'/')?;
+    let id = str::from_utf8(&key[key.len() - digits..]).ok()?;
+    let id = i128::from_str_radix(id, 16).ok()?;
+    (id == i128::from(lease.0) || id == i128::from(lease.0.cast_unsigned()))
+        .then(|| key.len() - digits - 1)
 }

@@ -241,13 +241,13 @@ impl KeyIndex {
 
     /// Visits up to `keys_max` keys of the range after `after`, live or not, and returns the key after which to
     /// continue. With `skips_dead`, long runs of deleted keys are left out and cost nothing.
-    pub(crate) fn page(
-        &self,
+    pub(crate) fn page<'a>(
+        &'a self,
         range: &KeyRange,
         after: Option<&[u8]>,
         keys_max: usize,
         skips_dead: bool,
-        mut visit: impl FnMut(&Arc<[u8]>, &KeyEntry),
+        mut visit: impl FnMut(&'a Arc<[u8]>, &'a KeyEntry),
     ) -> Option<Arc<[u8]>> {
         if range.is_empty() {
             return None;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_core::browse::{Changes, Child, Children, Leases, Size, Sizes};
 use kvd_core::checkpoint::mem::MemStore;
-use kvd_core::command::{Actor, Command, Compact, DeleteRange, LeaseGrant, Put};
+use kvd_core::command::{Actor, Command, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put};
 use kvd_core::ids::{LeaseId, Revision};
 use kvd_core::query::Query;
 use kvd_core::range::KeyRange;
@@ -119,7 +119,7 @@ proptest! {
                 *(if age == 0 { &mut size.live_bytes } else { &mut size.history_bytes }) += put.bytes;
             }
         }
-        let sizes = read(&view, &Sizes { group: first_directory, limit });
+        let sizes = read(&view, &Sizes { group: first_directory, is_innermost: |name| !name.is_empty(), limit });
         let weight = |size: &Size| size.live_bytes + size.history_bytes;
         let mut weights: Vec<_> = groups.values().map(weight).collect();
         weights.sort_unstable();
@@ -155,4 +155,17 @@ fn queues_are_in_the_order_of_creation_among_many_leases_and_keys() {
     let leases: Vec<_> =
         page.leases.iter().map(|it| (it.id.0, it.key_count, it.keys.len())).collect();
     assert_eq!((leases, page.next), (vec![(1, 601, 10), (2, 1, 1)], Some(LeaseId(3))));
+}
+
+#[test]
+fn a_key_leaves_its_queue_with_its_lease() {
+    let grant = |id| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl_seconds: 60 });
+    let mut commands: Vec<_> =
+        (1..=4).flat_map(|id| [grant(id), put(format!("lock/{id}"), id)]).collect();
+    commands.push(Command::LeaseRevoke(LeaseRevoke { id: LeaseId(1) }));
+    commands.extend([put("lock/1", 0), put("lock/2", 0), put("lock/3", 4), put("lock/4", 4)]);
+    let actor = Actor { user: String::new(), auth_revision: Actor::PRESENT };
+    let page = read(&state_after(commands).view(), &Leases { actor, from: LeaseId(1), limit: 9 });
+    let keys: Vec<_> = page.queues[0].claims.iter().map(|claim| &claim.key).collect();
+    assert_eq!(keys, ["lock/4"]);
 }

@@ -14,7 +14,7 @@ use kvd_member::request::Consistency;
 use kvd_member::{Caller, User};
 use kvd_proto::insight as pb;
 use kvd_telemetry::accounts::{tally, wall_clock_ms};
-use kvd_telemetry::ledger::directories;
+use kvd_telemetry::ledger::{directories, is_innermost};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
@@ -130,7 +130,8 @@ impl Browser {
         let mut reply = match last.as_ref().filter(|(_, until)| begun < *until) {
             Some((reply, _)) => reply.clone(),
             None => {
-                let query = browse::Sizes { group: directories, limit: PREFIXES.1 as usize };
+                let query =
+                    browse::Sizes { group: directories, is_innermost, limit: PREFIXES.1 as usize };
                 let (found, revision) = self.read(caller, query).await?;
                 let prefixes = found.groups.into_iter();
                 let prefixes =

@@ -4,7 +4,7 @@
 //! thread. At other times they have no effect. They read no clock: the tally does, when the call is woken, and counts the
 //! time for the step in which the call was suspended.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -14,7 +14,8 @@ use super::micros;
 use crate::ledger::{Charge, Prefix, Step, Steps};
 
 thread_local! {
-    static MARKS: Cell<Marks> = const { Cell::new(Marks::NONE) };
+    // Changed in place: copying it right after a change of one field stalls the CPU.
+    static MARKS: RefCell<Marks> = const { RefCell::new(Marks::NONE) };
     static PREFIX: Cell<Option<Prefix>> = const { Cell::new(None) };
 }
 
@@ -32,18 +33,14 @@ impl Marks {
 }
 
 #[inline]
-fn mark(change: impl FnOnce(&mut Marks)) {
-    let mut marks = MARKS.get();
-    change(&mut marks);
-    MARKS.set(marks);
+fn mark<T>(change: impl FnOnce(&mut Marks) -> T) -> T {
+    MARKS.with_borrow_mut(change)
 }
 
 /// The running call is in this step until the result is dropped.
 #[inline]
 pub fn during(step: Step) -> During {
-    let before = MARKS.get().step;
-    mark(|marks| marks.step = step);
-    During { before }
+    During { before: mark(|marks| std::mem::replace(&mut marks.step, step)) }
 }
 
 /// Ends a step when it is dropped.
@@ -113,9 +110,9 @@ impl Tally {
         if self.is_suspended {
             self.lap(Instant::now());
         }
-        let outer = MARKS.replace(self.marks);
+        mark(|outer| std::mem::swap(outer, &mut self.marks));
         let polled = future.poll(context);
-        self.marks = MARKS.replace(outer);
+        mark(|own| std::mem::swap(own, &mut self.marks));
         if std::mem::take(&mut self.marks.names_prefix) {
             self.prefix = PREFIX.get();
         }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use self::book::{Book, Sum, TIERS, Tier};
 pub use self::excerpt::{History, Interval, Line, Window, hottest};
 pub use self::latency::Latencies;
-pub use self::names::{Client, NAME_BYTES_MAX, Prefix, directories};
+pub use self::names::{Client, NAME_BYTES_MAX, Prefix, directories, is_innermost};
 use self::slow::Slowest;
 pub use self::slow::{SLOW_REQUESTS, SlowRequest, Step, Steps, Timing};
 use self::table::{Name, heaviest};

@@ -26,6 +26,12 @@ pub fn directories(key: &[u8]) -> &[u8] {
     &key[..slashes.last().map_or(0, |(at, _)| at + 1)]
 }
 
+/// Whether these [`directories`] are also those of every key below them.
+#[must_use]
+pub fn is_innermost(directories: &[u8]) -> bool {
+    directories.iter().skip(1).filter(|byte| **byte == b'/').count() == DIRECTORIES
+}
+
 /// Up to `N` bytes, and their hash. The ledger takes names with the same hash for the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Inline<const N: usize> {
