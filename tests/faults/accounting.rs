@@ -161,7 +161,7 @@ fn one_member_reports_the_clients_of_all() -> Result<()> {
             load_when(asked, "both count", |it| of_prefix(it, "/lock/a/").requests == 2).await?;
         ensure!(!waiting.is_finished() && load.slow.iter().all(|it| it.method != "Lock"));
 
-        // More writes than may be in flight. A few large ones would not do, because they count as compressed.
+        // More writes than may be in flight. Large ones would queue for their compression instead.
         let kv = KvClient::new(connect(&urls[1], writer).await?);
         wait::until_async("writes have waited", async || {
             let puts = (0..1000).map(async |_| kv.clone().put(put("/burst/1", 100)).await);
