@@ -1,6 +1,7 @@
 //! openraft's network over the peer connections. Every call has a deadline: a peer that does not answer in time counts
 //! as unreachable, and openraft backs off.
 
+mod heartbeats;
 mod pipeline;
 
 use std::fmt::Display;
@@ -9,28 +10,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, Stream, StreamExt as _};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use kvd_core::ids::{LogId, MemberId};
-use kvd_proto::peer::AppendRequest;
+use kvd_proto::peer::{AppendReply, AppendRequest};
 use kvd_storage::log::RaftLog;
 use kvd_telemetry::metrics::Traffic;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use self::pipeline::Answers;
+use self::heartbeats::HeartbeatLink;
 use super::payload::Malformed;
 use super::server::may_be_elected;
 use super::snapshot::{self, SnapshotData};
-use super::types::{PeerNode, RaftVote, TypeConfig};
+use super::types::{PeerNode, RaftLogId, RaftVote, TypeConfig};
 use super::{SnapshotError, wire};
 use crate::config::FreeBytes;
 use crate::limits::{LOG_SLACK_BYTES, log_bytes_max};
 use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane, Peers, within};
+
+/// The outcome of each request. The stream ends after the first one that is not a full success.
+type Answers<'a> = BoxStream<'a, Answer>;
+type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Makes a client for each member.
 pub(crate) struct NetworkFactory {
@@ -106,6 +111,7 @@ impl NetworkFactory {
             electable_from: self.electable_from,
             meters: self.peers.meters().with(MemberId(target)),
             link: None,
+            heartbeats: HeartbeatLink::default(),
         }
     }
 }
@@ -121,11 +127,38 @@ pub(crate) struct Network {
     purging: Purging,
     electable_from: LogId,
     meters: Traffic,
-    /// The open link, while no request on it waits for an answer.
+    /// The open link for entries, while no request on it waits for an answer.
     link: Option<Link<AppendRequest>>,
+    heartbeats: HeartbeatLink,
 }
 
 impl Network {
+    fn append<'a>(
+        &'a mut self,
+        mut requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'a,
+        option: &RPCOption,
+    ) -> Answers<'a> {
+        if self.lane != Lane::Heartbeats {
+            return self.pipeline(requests);
+        }
+        // openraft makes a stream for each heartbeat, and drops it after this time.
+        let interval = option.hard_ttl();
+        let answer = async move { Some(self.heartbeat(requests.next().await?, interval).await) };
+        stream::once(answer).filter_map(std::future::ready).boxed()
+    }
+
+    fn open_link(
+        &self,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Link<AppendRequest>, CallError>> {
+        let (peers, target, urls, lane) =
+            (self.peers.clone(), self.target, self.urls.clone(), self.lane);
+        Box::pin(async move {
+            let opened = tokio::time::timeout(limit, Link::open(&peers, target, &urls, lane)).await;
+            opened.map_err(|_elapsed| CallError::Timeout(limit))?
+        })
+    }
+
     async fn ask_vote(
         &self,
         request: VoteRequest<TypeConfig>,
@@ -152,7 +185,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = stream::once(std::future::ready(request));
-        let answer = self.pipeline(request, &option).next().await;
+        let answer = self.append(request, &option).next().await;
         let none = || Err(unreachable(CallError::Closed));
         answer.unwrap_or_else(none).map(Into::into)
     }
@@ -165,7 +198,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        Box::pin(std::future::ready(Ok(self.pipeline(requests, &option))))
+        Box::pin(std::future::ready(Ok(self.append(requests, &option))))
     }
 
     async fn vote(
@@ -221,6 +254,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
         } else {
             Err(unreachable(CallError::Refused(reply.refused)))
         }
+    }
+}
+
+/// Reads the reply to a request with the entries after `previous`, up to `last`.
+fn outcome(reply: AppendReply, previous: Option<RaftLogId>, last: Option<RaftLogId>) -> Answer {
+    match wire::from_append_reply(reply).map_err(malformed)? {
+        // Without a previous entry there is nothing that the entries could conflict with.
+        AppendEntriesResponse::Conflict if previous.is_none() => {
+            Err(malformed(Malformed::Missing("previous entry")))
+        }
+        response => Ok(response.into_stream_result(previous, last)),
     }
 }
 

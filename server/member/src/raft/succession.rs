@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kvd_core::ids::MemberId;
+use kvd_core::ids::{MemberId, Term};
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::sleep;
 
-use super::types::RaftVote;
+use super::types::{self, RaftVote};
 use super::{ConsensusError, Leadership, Raft};
 
 impl Raft {
@@ -50,6 +50,12 @@ impl Raft {
         let request = TransferLeaderRequest::new(vote, gone.leader.0, None);
         let answer = self.inner.handle_transfer_leader(request).await;
         answer.map(drop).map_err(ConsensusError::new)
+    }
+
+    /// The term of this member's vote in its log. Unlike [`Self::term`], it is known before consensus has taken a step.
+    pub(crate) fn stored_term(&self) -> Term {
+        let vote = self.purging.log().state().vote.and_then(|it| types::from_stored(&it).ok());
+        Term(vote.map_or(0, |vote| vote.leader_id.term))
     }
 
     /// Stands for election if a majority says that it would vote for this member.

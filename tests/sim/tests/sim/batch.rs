@@ -28,6 +28,8 @@ const KEPT: &[(u64, &str)] = &[
     (103_276, "a lease that was due while leadership was in doubt ended three seconds late"),
     (109_188, "a member never noticed that its device had space again"),
     (225, "the search took a put for a delete whose request the checker no longer kept"),
+    (800_143, "two wrong reads cost a second member its log, which no cluster of three survives"),
+    (800_181, "after a late heartbeat, each new connection for heartbeats was given up too soon"),
 ];
 
 /// Events that must have happened in a batch; without them it proves nothing.

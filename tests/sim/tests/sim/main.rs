@@ -11,6 +11,7 @@ mod quota;
 mod repair;
 mod scene;
 mod sick;
+mod timing;
 mod values;
 
 /// Names the mutant in a process that this program starts.

@@ -7,26 +7,20 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
+use futures_util::stream::{self, Stream, StreamExt as _};
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::{AppendReply, AppendRequest};
 use openraft::errors::RPCError;
-use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{Network, malformed, unreachable};
+use super::{Answer, Answers, Network, outcome, unreachable};
 use crate::limits::{APPENDS_UNDER_WAY_MAX, SLOW_LINE_BYTES_PER_MS};
 use crate::peer::link::Link;
-use crate::peer::pool::{CallError, Lane, until};
-use crate::raft::payload::Malformed;
+use crate::peer::pool::{CallError, until};
 use crate::raft::types::{RaftLogId, TypeConfig};
 use crate::raft::wire;
-
-/// The outcome of each request. The stream ends after the first one that is not a full success.
-pub(super) type Answers<'a> = BoxStream<'a, Answer>;
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 impl Network {
     /// Sends requests while there are any. Nothing happens before the first request: openraft holds it back while an
@@ -34,17 +28,11 @@ impl Network {
     pub(super) fn pipeline<'a>(
         &'a mut self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'a,
-        option: &RPCOption,
     ) -> Answers<'a> {
-        let limit = match self.lane {
-            Lane::Heartbeats => option.soft_ttl(),
-            _ => self.append_timeout,
-        };
         let pipeline = Pipeline {
             link: self.link.take(),
             network: self,
             requests,
-            limit,
             under_way: UnderWay::new(),
             state: PipelineState::Open,
         };
@@ -55,11 +43,6 @@ impl Network {
             };
             Some((answer, pipeline))
         }))
-    }
-
-    async fn open_link(&self, limit: Duration) -> Result<Link<AppendRequest>, CallError> {
-        let opening = Link::open(&self.peers, self.target, &self.urls, self.lane);
-        tokio::time::timeout(limit, opening).await.map_err(|_elapsed| CallError::Timeout(limit))?
     }
 }
 
@@ -76,8 +59,6 @@ enum PipelineState {
 struct Pipeline<'a, S> {
     network: &'a mut Network,
     requests: S,
-    /// How long the answer to a small request may take.
-    limit: Duration,
     /// Opened for the first request.
     link: Option<Link<AppendRequest>>,
     under_way: UnderWay,
@@ -168,7 +149,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), RPCError<TypeConfig>> {
-        let only_commits = request.entries.is_empty() && self.network.lane == Lane::Entries;
+        let only_commits = request.entries.is_empty();
         self.send(request).await?;
         if only_commits && self.under_way.has_room() {
             tokio::task::yield_now().await;
@@ -189,12 +170,14 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         // openraft does not purge entries while it sends them to a follower. After this failure it purges them, and
         // sends the state.
         let has = previous.map_or(0, |previous| previous.index + 1);
-        if self.network.lane == Lane::Entries && self.network.purging.is_held_up(has) {
+        if self.network.purging.is_held_up(has) {
             return Err(unreachable("it is too far behind, so it is sent the state"));
         }
         let link = match self.link.take() {
             Some(link) => link,
-            None => Box::pin(self.network.open_link(self.limit)).await.map_err(unreachable)?,
+            None => {
+                self.network.open_link(self.network.append_timeout).await.map_err(unreachable)?
+            }
         };
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let request = wire::to_append(request);
@@ -202,7 +185,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         // A large entry takes long on a slow line. If it were given up too early, it would be sent again for ever, and
         // all later writes would wait.
         let slow = Duration::from_millis(bytes / SLOW_LINE_BYTES_PER_MS);
-        let limit = self.limit + slow;
+        let limit = self.network.append_timeout + slow;
         self.under_way.requests.push_back(Sent { previous, last, at: Instant::now(), limit });
         self.link.insert(link).send(request).map_err(unreachable)
     }
@@ -210,19 +193,11 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
     /// The outcome of the oldest request; `None` if the next answer says the same and more.
     fn answered(&mut self, reply: AppendReply) -> Option<Answer> {
         let sent = self.under_way.answered()?;
-        let answer = match wire::from_append_reply(reply) {
-            Ok(AppendEntriesResponse::Success) if self.under_way.is_repeated_by_next(&sent) => {
-                return None;
-            }
-            // Without a previous entry there is nothing that the entries could conflict with.
-            Ok(AppendEntriesResponse::Conflict) if sent.previous.is_none() => {
-                Err(malformed(Malformed::Missing("previous entry")))
-            }
-            Ok(response) => Ok(response.into_stream_result(sent.previous, sent.last)),
-            Err(error) => Err(malformed(error)),
-        };
+        let answer = outcome(reply, sent.previous, sent.last);
         if !matches!(&answer, Ok(Ok(last)) if *last == sent.last) {
             self.state = PipelineState::Broken;
+        } else if self.under_way.is_repeated_by_next(&sent) {
+            return None;
         }
         Some(answer)
     }
