@@ -20,6 +20,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream, lo
 /// these checks; as in etcd. Without them, a vanished host would go unnoticed while nothing is written.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
+/// Time after which a connection that the other host has neither accepted nor refused is tried a second time.
+const CONNECT_AGAIN: Duration = Duration::from_millis(100);
+
 /// Maximum number of connections that wait to be accepted, as in tokio.
 const BACKLOG: u32 = 1024;
 
@@ -80,7 +83,7 @@ impl Net for Tcp {
         Box::pin(async move {
             let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no such address");
             for address in lookup_host((host.as_str(), port)).await? {
-                match connect_to(address, source).await {
+                match persist(|| connect_to(address, source)).await {
                     Ok(stream) => return Ok(Box::new(stream) as BoxIo),
                     Err(error) => last = error,
                 }
@@ -107,6 +110,24 @@ impl Net for Tcp {
 
     fn place(&self, url: &str) -> String {
         kvd_config::with_address(url)
+    }
+}
+
+/// The first result of any attempt. The system repeats a lost request to connect only after a second, so short attempts
+/// run beside the first one. That one goes on, because the host may just be far away.
+async fn persist<F: Future>(attempt: impl Fn() -> F) -> F::Output {
+    let further = async {
+        tokio::time::sleep(CONNECT_AGAIN).await;
+        loop {
+            if let Ok(result) = tokio::time::timeout(CONNECT_AGAIN, attempt()).await {
+                return result;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        result = attempt() => result,
+        result = further => result,
     }
 }
 
@@ -239,6 +260,22 @@ impl Drop for UnixListen {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_lost_packets_nor_distance_delay_a_connection() {
+        use tokio::time::{Instant, sleep};
+
+        // Packets are lost at first; afterwards an attempt takes a round trip.
+        for (lost_ms, trip_ms, expected_ms) in [(0, 5, 5), (250, 5, 305), (0, 350, 350)] {
+            let begun = Instant::now();
+            let attempt = || {
+                let is_lost = begun.elapsed() < Duration::from_millis(lost_ms);
+                sleep(Duration::from_millis(trip_ms + if is_lost { 1000 } else { 0 }))
+            };
+            persist(attempt).await;
+            assert_eq!(begun.elapsed(), Duration::from_millis(expected_ms));
+        }
+    }
 
     #[tokio::test]
     async fn calls_come_from_the_given_address() {

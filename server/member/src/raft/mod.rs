@@ -290,6 +290,11 @@ impl Raft {
         self.inner.runtime_config().elect(allowed);
     }
 
+    /// As leader, sends entries to this member at once, though the last attempts failed.
+    pub(crate) async fn retry_now(&self, member: MemberId) {
+        let _stopped = self.inner.trigger().reset_backoff([member.0]).await;
+    }
+
     /// Tells openraft about the durable checkpoint, so that the log below it may be purged.
     pub(crate) async fn report_checkpoint(&self) -> Result<(), ConsensusError> {
         self.inner.trigger().snapshot().await.map_err(ConsensusError::new)

@@ -105,6 +105,7 @@ impl Probe<'_> {
             return;
         };
         self.idle = Some(link);
+        self.cluster.raft.retry_now(self.member).await;
         // A member that was only busy now responds on the old connection too.
         if let Some(mut silent) = self.silent.take()
             && timeout(self.interval, silent.reply()).await.is_err()
