@@ -73,7 +73,8 @@ impl Nemesis {
                 self.ends.push((until, End::EmptyDisk(member)));
             }
             Fault::Rot => self.damage_log(sim, member, now_ms),
-            Fault::Misread => {
+            // A member gives its log up after two wrong reads, and another member may have lost its own.
+            Fault::Misread if !self.machines[member].disk_is_to_fail() => {
                 self.crash(sim, member, false, now_ms);
                 self.coverage.count("wrong reads");
                 self.machines[member].misread(self.rng.random_range(0..8), self.rng.random());
@@ -95,7 +96,7 @@ impl Nemesis {
                 self.machines[member].lose_checkpoints();
                 self.coverage.count("checkpoints lost");
             }
-            Fault::Wiped | Fault::NoCheckpoints => {}
+            Fault::Misread | Fault::Wiped | Fault::NoCheckpoints => {}
         }
     }
 
