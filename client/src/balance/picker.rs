@@ -108,10 +108,14 @@ impl Picker {
             self.homecoming = None;
         }
         if let Some(record) = self.record_mut(id) {
+            record.silent |= how == Failing::Silent;
+            // Calls that fail together count once. Otherwise a busy client would begin with the longest pause.
+            if !record.pause(now).is_zero() {
+                return;
+            }
             let doubled = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(record.failures));
             record.failures = record.failures.saturating_add(1);
             record.aside_until = Some(now + doubled.min(PAUSE_MAX).mul_f64(spread));
-            record.silent |= how == Failing::Silent;
         }
     }
 
@@ -258,15 +262,27 @@ mod tests {
 
     #[test]
     fn waits_for_the_first_to_come_back_when_all_are_aside() {
-        let now = Instant::now();
+        let mut now = Instant::now();
         let mut picker = picker(2, 1);
         for _ in 0..4 {
+            now += 2 * PAUSE_MAX;
             picker.failed(Id(0), Failing::Spoke, now);
         }
         picker.failed(Id(1), Failing::Spoke, now);
         let (next, wait) = pick(&mut picker, now);
         assert_eq!(next, 1);
         assert!(wait >= PAUSE_MIN.mul_f64(0.9) && wait <= PAUSE_MIN.mul_f64(1.1), "{wait:?}");
+    }
+
+    #[test]
+    fn calls_that_fail_together_double_the_pause_once() {
+        let (mut picker, mut now) = (picker(1, 1), Instant::now());
+        for expected in [PAUSE_MIN, 2 * PAUSE_MIN, 4 * PAUSE_MIN] {
+            (0..100).for_each(|_| picker.failed(Id(0), Failing::Spoke, now));
+            let (_, pause) = pick(&mut picker, now);
+            assert!(pause.abs_diff(expected) <= expected / 10, "{pause:?}");
+            now += pause;
+        }
     }
 
     #[test]
