@@ -4,17 +4,20 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvd_core::codec;
 use kvd_core::command::{Command, LeaseRenew, Proposal};
 use kvd_core::ids::{LogId, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::outcome::Result as Outcome;
 use kvd_proto::peer::{EndTermRequest, HelloReply, ProposeRequest};
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::facts::{Members, Wait};
 use super::join::members_now;
 use super::roll_call;
+use crate::limits::REPAIR_RETRY;
 use crate::peer::dialer::Dialer;
 use crate::peer::identity::Identity;
 use crate::peer::pool::{CallError, Lane, Peers, within};
@@ -99,9 +102,27 @@ impl Caller<'_> {
             Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
                 Err(Hindrance::OlderRelease(leader))
             }
-            Ok(_) if wait.is_learner || wait.first == Some(entry) => Ok(()),
+            Ok(_) if wait.is_learner => Ok(()),
+            Ok(_) if wait.first == Some(entry) => {
+                self.await_successor(&wait.members).await;
+                Ok(())
+            }
             _ => Err(Hindrance::SameTerm(leader)),
         }
+    }
+
+    /// Waits a moment until a member commits entries again. A leader says that it has handed over before its successor
+    /// accepts them, and that must not look like a lost quorum.
+    async fn await_successor(&self, members: &Members) {
+        let others = members.keys().filter(|id| **id != self.own.member_id);
+        let mut commits: FuturesUnordered<_> = others
+            .map(async |id| {
+                while self.propose(*id, members).await.is_none() {
+                    sleep(REPAIR_RETRY / 40).await;
+                }
+            })
+            .collect();
+        let _none_yet = timeout(REPAIR_RETRY, commits.next()).await;
     }
 
     /// Proposes an entry that changes nothing and that every release knows. Only a leader commits it.
