@@ -128,8 +128,12 @@ impl Nemesis<'_> {
                 let damage = if strike.fault == Fault::FileFlip { files::flip } else { files::cut };
                 strike.detail += &format!(": {}", damage(member.data_dir(), &mut self.random)?);
             }
-            // Other faults may keep this from succeeding; the end of the episode repeats it.
-            Fault::Members => drop(self.cluster.remove(at)),
+            // etcd refuses this for a while after a member was away. Other faults may keep it from succeeding at all; the
+            // end of the episode repeats it.
+            Fault::Members => {
+                let time = self.shared.orders.settings.fault_time;
+                drop(self.cluster.retry(time, || self.cluster.remove(at)));
+            }
             Fault::Upgrade => {
                 if !member.has_ended() {
                     member.terminate()?;
