@@ -1,4 +1,5 @@
-//! Damages a file of a stopped member. It knows no program's layout, except that logs lie in a directory `wal`.
+//! Damages a file of a stopped member. It knows no program's layout, except that logs lie in a directory `wal`, and
+//! that files with `broken` in their path were set aside.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -9,6 +10,9 @@ use anyhow::Context as _;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
+
+/// A file below this size holds only markers.
+const SMALL_BYTES: u64 = 4096;
 
 /// Flips one bit; returns where.
 pub(super) fn flip(data_dir: &Path, random: &mut StdRng) -> anyhow::Result<String> {
@@ -29,11 +33,18 @@ pub(super) fn cut(data_dir: &Path, random: &mut StdRng) -> anyhow::Result<String
 }
 
 /// A file with its name, and a position in its data. The log and the newest bytes are each chosen half of the time.
+/// Small files are many, so they take part only in one choice of four.
 fn choose(data_dir: &Path, random: &mut StdRng) -> anyhow::Result<(File, String, u64)> {
     let mut names = Vec::new();
     list(data_dir, Path::new(""), &mut names)?;
+    names.retain(|name| !name.to_string_lossy().contains("broken"));
     names.sort_unstable();
     names.shuffle(random);
+    if random.random_ratio(3, 4) {
+        names.sort_by_key(|name| {
+            data_dir.join(name).metadata().is_ok_and(|it| it.len() < SMALL_BYTES)
+        });
+    }
     let wants_log: bool = random.random();
     names.sort_by_key(|name| name.iter().any(|part| part == "wal") != wants_log);
     for name in names {
@@ -82,6 +93,21 @@ mod tests {
     use rand::SeedableRng as _;
 
     use super::*;
+
+    #[test]
+    fn most_damage_hits_large_files_and_none_those_set_aside() -> anyhow::Result<()> {
+        let folder = tempfile::tempdir()?;
+        (0..9).try_for_each(|name| fs::write(folder.path().join(name.to_string()), "marker"))?;
+        for name in ["data", "broken-1"] {
+            fs::write(folder.path().join(name), [7; 5000])?;
+        }
+        let random = &mut StdRng::seed_from_u64(1);
+        let names = (0..100).map(|_| Ok(choose(folder.path(), random)?.1));
+        let names: Vec<String> = names.collect::<anyhow::Result<_>>()?;
+        let times = |name: &str| names.iter().filter(|it| *it == name).count();
+        assert!((60..95).contains(&times("data")) && times("broken-1") == 0, "{names:?}");
+        Ok(())
+    }
 
     #[test]
     fn damage_hits_data_and_not_the_zeros_after_it() -> anyhow::Result<()> {

@@ -84,6 +84,10 @@ impl<'a> Nemesis<'a> {
                 self.play(&episode)?;
             }
         }
+        if (1..orders.members).contains(&self.upgrades) {
+            let (done, all) = (self.upgrades, orders.members);
+            self.incidents.notes.push(format!("The upgrade reached only {done} of {all} members."));
+        }
         // A member may have ended since the last episode.
         if self.incidents.outage.is_none() {
             self.recover(&[]);

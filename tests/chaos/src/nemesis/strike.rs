@@ -1,6 +1,7 @@
 //! Begins and ends one fault.
 
 use std::fs::{self, File};
+use std::panic::resume_unwind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -166,12 +167,19 @@ impl Nemesis<'_> {
         let seats = &mut self.cluster.seats;
         // All stop first, so that no member acknowledges a write after another one has gone.
         seats.iter().filter(|it| !it.member.has_ended()).try_for_each(|it| it.member.pause())?;
-        for seat in seats.iter_mut() {
-            let disk = seat.disk.as_ref().filter(|_| fault == Fault::PowerCut);
-            disk.map(LoopDisk::cut_power).transpose()?;
-            seat.member.kill()?;
-            disk.map(LoopDisk::restore_power).transpose()?;
-        }
+        // All at once, because the time to mount the disks counts against the server.
+        std::thread::scope(|scope| {
+            let ends = seats.iter_mut().map(|seat| {
+                scope.spawn(move || {
+                    let disk = seat.disk.as_ref().filter(|_| fault == Fault::PowerCut);
+                    disk.map(LoopDisk::cut_power).transpose()?;
+                    seat.member.kill()?;
+                    disk.map_or(Ok(()), LoopDisk::restore_power)
+                })
+            });
+            let ends: Vec<_> = ends.collect();
+            ends.into_iter().try_for_each(|end| end.join().unwrap_or_else(|it| resume_unwind(it)))
+        })?;
         seats.iter_mut().try_for_each(|seat| seat.member.spawn())?;
         for at in 0..seats.len() {
             // The next fault needs a running program. The end of the episode deals with a member that does not serve.
