@@ -121,7 +121,9 @@ fn one_member_reports_the_clients_of_all() -> Result<()> {
             ensure!(kv.put(etcd::PutRequest { lease: 7, ..put("/app/jobs/3", 0) }).await.is_err());
         }
         let load = load_when(asked, "all requests are counted", |it| {
-            of_client(it, "", writer).requests == 8 && of_client(it, "", watcher).bytes_out > 20_000
+            it.missing.is_empty()
+                && of_client(it, "", writer).requests == 8
+                && of_client(it, "", watcher).bytes_out > 20_000
         });
         let load = load.await?;
         let (written, watched) = (of_client(&load, "", writer), of_client(&load, "", watcher));
@@ -135,7 +137,7 @@ fn one_member_reports_the_clients_of_all() -> Result<()> {
         let (jobs, other) = (of_prefix(&load, "/app/jobs/"), of_prefix(&load, "/other/"));
         ensure!(jobs.watches == 2 && jobs.bytes_out > 60_000, "{jobs:?}");
         ensure!(other.watches == 1 && other.bytes_out < 100, "{other:?}");
-        ensure!(load.missing.is_empty() && load.heat[0].prefix == "/app/jobs/");
+        ensure!(load.heat[0].prefix == "/app/jobs/");
         let usages = load.intervals.iter().filter_map(|it| it.usage);
         ensure!(
             usages.map(|it| it.requests).sum::<u64>() == load.total.unwrap_or_default().requests
