@@ -48,6 +48,13 @@ fn swap_location(backups: &Backups) -> Result<()> {
     Ok(renameat_with(CWD, location, CWD, other, RenameFlags::EXCHANGE)?)
 }
 
+/// A member counts a gap at once, but until its next snapshot is stored, the backup just ends there.
+fn wait_for_gap(backups: &Backups) -> Result<()> {
+    wait::until("the backup goes on after one gap", || {
+        Ok(backups.list()?.iter().filter(|span| span["gap_until"].is_string()).count() == 1)
+    })
+}
+
 fn doctor(cluster: &Cluster) -> Result<String> {
     let mut kvctl = programs::command(programs::kvctl()?);
     let output = kvctl.args(["doctor", "--endpoints", &cluster.endpoints().join(",")]).output()?;
@@ -201,7 +208,7 @@ fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()>
         Ok(metric(&endpoint, "kvd_backup_gaps")? == Some(1))
     })?;
     wait::until("doctor tells", || Ok(doctor(&cluster)?.contains("the backup has gaps (1)")))?;
-    ensure!(backups.list()?.iter().filter(|span| span["gap_until"].is_string()).count() == 1);
+    wait_for_gap(&backups)?;
     ensure!(backups.refusal(&[&lost])?.contains("the journal has a gap"));
     ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("in the gap"));
     Ok(())
@@ -235,6 +242,7 @@ fn a_leader_that_has_just_received_a_snapshot_reports_its_gap() -> Result<()> {
     cluster.member(old).kill()?;
     swap_location(&backups)?;
     wait::until("it shows the gap", || Ok(metric(&urls[new], "kvd_backup_gaps")? == Some(1)))?;
+    wait_for_gap(&backups)?;
     ensure!(backups.refusal(&[&lost])?.contains("the journal has a gap"));
     ensure!(backups.restore(&[&before])?.value("key")?.as_deref() == Some("before"));
     ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("in the gap"));
