@@ -273,7 +273,7 @@ fn each_leader_has_the_reason_for_which_it_came() -> Result<()> {
     };
     let ensure_told = |asked: usize, after: u64, reason: &str| {
         let all = runtime.block_on(survey(&at(asked)?, ""))?.leaderships;
-        ensure!(all.is_sorted_by(|newer, older| newer.term >= older.term), "{all:?}");
+        ensure!(all.is_sorted_by(|newer, older| newer.since_ms >= older.since_ms), "{all:?}");
         ensure!(all.iter().any(|it| it.term > after && it.reason == reason), "{all:?}");
         Ok(())
     };
