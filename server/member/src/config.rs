@@ -118,7 +118,7 @@ pub struct World {
     pub stores: Arc<dyn Stores>,
     /// How much room the device has.
     pub space: watch::Receiver<Level>,
-    /// Whether a checkpoint of so many bytes can be written.
+    /// Whether so many bytes can be written. Releases the reserve if they need it.
     pub room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     /// Free bytes on the device at the last measurement.
     pub free_bytes: FreeBytes,

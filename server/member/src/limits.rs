@@ -58,6 +58,12 @@ pub(crate) const PROBATION_MAX: Duration = Duration::from_secs(3600);
 /// How long a starting member waits for another one to identify itself.
 pub(crate) const GREETING: Duration = Duration::from_millis(1500);
 
+/// Free bytes for a marker or a FORMAT file, with room for the file system's own needs.
+pub(crate) const SMALL_FILE_BYTES: u64 = 1 << 20;
+
+/// Pause of a starting member that has no space for a marker.
+pub(crate) const MARKER_RETRY: Duration = Duration::from_millis(500);
+
 /// Pause of a member that has lost its log, before it asks the others again for a leader or for a newer term.
 pub(crate) const REPAIR_RETRY: Duration = Duration::from_secs(1);
 

@@ -15,12 +15,10 @@ use tokio::sync::oneshot;
 use super::error::{Loss, StartError};
 use crate::config::World;
 use crate::health::Health;
+use crate::limits::SMALL_FILE_BYTES;
 use crate::raft;
 use crate::threads::log_lane::{self, Random};
 use crate::threads::{Threads, probe};
-
-/// Free bytes for a new FORMAT file, with room for the file system's own needs.
-const FORMAT_BYTES: u64 = 1 << 20;
 
 /// Opens the log, and starts its writer and the probe of its device. A log counts as damaged only if two reads say so,
 /// because a bit may also flip on its way from the device.
@@ -69,7 +67,7 @@ fn keep_format(world: &World, log: &RaftLog) -> Result<(), StartError> {
         let needed = raft::format(entry);
         if needed as u32 > has {
             // On a full disk, this releases the reserve.
-            room(FORMAT_BYTES);
+            room(SMALL_FILE_BYTES);
             stores.require(needed).map_err(io::Error::other)?;
             stored.store(needed as u32, Ordering::Relaxed);
         }

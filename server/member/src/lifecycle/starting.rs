@@ -1,6 +1,7 @@
 //! Executes the steps of a start from the open log to the running node.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind::StorageFull;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use kvd_core::command::Membership;
 use kvd_core::excess::{check_name, check_urls};
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::state::{Options as StateOptions, State};
-use kvd_storage::datadir::Marker;
+use kvd_storage::datadir::{DataDirError, Marker};
 use kvd_storage::log::RaftLog;
 use tokio::sync::watch;
 
@@ -24,7 +25,7 @@ use crate::config::{MemberConfig, World};
 use crate::fatal::Restart;
 use crate::fence::Fence;
 use crate::health::Health;
-use crate::limits::REPAIR_RETRY;
+use crate::limits::{MARKER_RETRY, REPAIR_RETRY, SMALL_FILE_BYTES};
 use crate::node::{Node, Parts};
 use crate::peer::identity::Identity;
 use crate::peer::pool::Peers;
@@ -35,6 +36,8 @@ use crate::threads::{ReaderPool, log_lane};
 
 /// Rate limit of one snapshot transfer, in bytes per second: it leaves room on a gigabit network for other traffic.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 100 << 20;
+
+const NO_SPACE: &str = "the disk is full; the start goes on when there is space";
 
 /// A member that is starting: its peer port can be served already.
 pub struct Starting {
@@ -291,11 +294,34 @@ impl Starting {
         Ok(())
     }
 
+    /// Writes a marker. On a full disk it releases the reserve; if that is gone, it waits for space like a running member.
     async fn mark(&mut self, marker: Marker) -> Result<(), StartError> {
-        let files = self.world.markers.clone();
-        let write = move || files.write(&marker).and_then(|()| files.read());
-        self.facts.markers = self.blocking(write).await??;
+        let status = self.status.borrow().clone();
+        self.facts.markers = loop {
+            let (files, room) = (self.world.markers.clone(), Arc::clone(&self.world.room));
+            let marker = marker.clone();
+            let write = move || {
+                room(SMALL_FILE_BYTES);
+                files.write(&marker).and_then(|()| files.read())
+            };
+            match self.blocking(write).await? {
+                Err(DataDirError::Io { root, error }) if error.kind() == StorageFull => {
+                    if self.status.send_replace(NO_SPACE.to_owned()) != NO_SPACE {
+                        tracing::warn!(directory = %root.display(), "{NO_SPACE}");
+                    }
+                    self.pause(MARKER_RETRY).await?;
+                }
+                written => break written?,
+            }
+        };
+        self.status.send_replace(status);
         Ok(())
+    }
+
+    /// Waits, unless the member is told to stop.
+    async fn pause(&self, time: Duration) -> Result<(), StartError> {
+        let stop = tokio::time::timeout(time, self.world.shutdown.begun()).await;
+        if stop.is_ok() { Err(StartError::Stopped) } else { Ok(()) }
     }
 
     /// Asks the leader for a new entry, or to end the term of this one. If that fails, says why and pauses.
@@ -314,8 +340,7 @@ impl Starting {
         };
         let Err(hindrance) = called else { return Ok(()) };
         self.log_hindrance(&hindrance);
-        let stop = tokio::time::timeout(REPAIR_RETRY, self.world.shutdown.begun()).await;
-        if stop.is_ok() { Err(StartError::Stopped) } else { Ok(()) }
+        self.pause(REPAIR_RETRY).await
     }
 
     async fn begin_log(&mut self) -> Result<(), StartError> {

@@ -94,7 +94,6 @@ impl Nemesis {
             Fault::NoCheckpoints if self.rotten.is_none() && self.is_whole(member) => {
                 self.crash(sim, member, false, now_ms);
                 self.machines[member].lose_checkpoints();
-                self.stateless.push(member);
                 self.coverage.count("checkpoints lost");
             }
             Fault::Misread | Fault::Wiped | Fault::NoCheckpoints => {}

@@ -159,8 +159,6 @@ pub struct Nemesis {
     rotten: Option<usize>,
     /// The member whose device was replaced; it may start while no other member tells it that it is refused.
     wiped: Option<usize>,
-    /// Members that have lost their checkpoints in this run.
-    stateless: Vec<usize>,
     /// Members that are gone for good: refused because of their damage, or removed.
     gone: Vec<bool>,
     /// The leader that receives nothing, though its messages arrive.
@@ -197,7 +195,6 @@ impl Nemesis {
             excuses,
             rotten,
             wiped,
-            stateless: Vec::new(),
             gone,
             deaf: None,
             deaf_until_ms: 0,
@@ -360,12 +357,9 @@ impl Nemesis {
             }
             Some(Stop::Refused(reason))
                 if reason.contains(FULL)
-                    && (self.is_unheard_of(member)
-                        || self.rotten == Some(member)
-                        || self.stateless.contains(&member)) =>
+                    && (self.is_unheard_of(member) || self.rotten == Some(member)) =>
             {
-                // It was just added, repairs its log or fetches a state, and has no space yet to begin a log: it is
-                // restarted until it has.
+                // It was just added or repairs its log, and has no space yet to create a log: it is restarted until it has.
                 self.crash(sim, member, false, now_ms);
             }
             Some(Stop::Refused(reason)) => {

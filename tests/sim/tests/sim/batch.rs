@@ -30,7 +30,6 @@ const KEPT: &[(u64, &str)] = &[
     (225, "the search took a put for a delete whose request the checker no longer kept"),
     (800_143, "two wrong reads cost a second member its log, which no cluster of three survives"),
     (800_181, "after a late heartbeat, each new connection for heartbeats was given up too soon"),
-    (1_001_173, "a member fetched a state to a full disk, and could start only once it had space"),
 ];
 
 /// Events that must have happened in a batch; without them it proves nothing.

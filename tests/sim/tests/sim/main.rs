@@ -5,6 +5,7 @@ mod batch;
 mod disaster;
 mod diverged;
 mod fair;
+mod full_disk;
 mod handover;
 mod leader;
 mod quota;
