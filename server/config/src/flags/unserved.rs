@@ -187,7 +187,7 @@ pub(crate) const OTHERS: &[Flag] = &[
         "initial-election-tick-advance",
         Kind::Bool,
         "true",
-        Moot("after a start, a member always asks for a pre-vote at once"),
+        Moot("after a start, a member that is fit to lead asks for a pre-vote at once"),
     ),
     flag("log-output", Kind::Text, "default", Alias("log-outputs")),
     flag("log-package-levels", Kind::Text, "", Moot("kvd has one log level for all parts")),
