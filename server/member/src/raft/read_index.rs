@@ -47,8 +47,13 @@ impl Raft {
 
     /// The leader that this member follows at this moment, as it tells others.
     pub(crate) fn followed(&self) -> Option<peer::Ballot> {
-        let vote = types::from_stored(&self.purging.log().state().vote?).ok()?;
+        let vote = self.stored_vote()?;
         vote.committed.then(|| wire::to_ballot(&vote))
+    }
+
+    /// This member's vote in its log.
+    pub(super) fn stored_vote(&self) -> Option<RaftVote> {
+        types::from_stored(&self.purging.log().state().vote?).ok()
     }
 
     /// This member's committed index, if it still leads by the vote that `follower` said it follows, and if the two are

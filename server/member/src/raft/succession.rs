@@ -7,7 +7,7 @@ use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::sleep;
 
-use super::types::{self, RaftVote};
+use super::types::RaftVote;
 use super::{ConsensusError, Leadership, Raft};
 
 impl Raft {
@@ -54,8 +54,7 @@ impl Raft {
 
     /// The term of this member's vote in its log. Unlike [`Self::term`], it is known before consensus has taken a step.
     pub(crate) fn stored_term(&self) -> Term {
-        let vote = self.purging.log().state().vote.and_then(|it| types::from_stored(&it).ok());
-        Term(vote.map_or(0, |vote| vote.leader_id.term))
+        Term(self.stored_vote().map_or(0, |vote| vote.leader_id.term))
     }
 
     /// Stands for election if a majority says that it would vote for this member.

@@ -105,7 +105,8 @@ impl Probe<'_> {
             return;
         };
         self.idle = Some(link);
-        self.cluster.raft.retry_now(self.member).await;
+        // Probes must go on while the queue of consensus is full.
+        let _busy = timeout(self.interval, self.cluster.raft.retry_now(self.member)).await;
         // A member that was only busy now responds on the old connection too.
         if let Some(mut silent) = self.silent.take()
             && timeout(self.interval, silent.reply()).await.is_err()
