@@ -63,6 +63,15 @@ impl<Q: Linked> Link<Q> {
         Ok(Self { transport, honors_claims: false, severed })
     }
 
+    /// A link on which these replies arrive.
+    #[cfg(test)]
+    pub(crate) fn with_replies(replies: mpsc::Receiver<Q::Reply>) -> Self {
+        let replies = SyncWrapper::new(ReceiverStream::new(replies).map(Ok).boxed());
+        let transport =
+            Transport::Grpc { requests: mpsc::channel(1).0, replies, sent: Counter::default() };
+        Self { transport, honors_claims: false, severed: None }
+    }
+
     /// Whether the process at the other end honors the claims of forwarded proposals.
     pub(crate) fn honors_claims(&self) -> bool {
         self.honors_claims

@@ -171,6 +171,17 @@ impl Raft {
     /// Starts to take part in consensus.
     pub(crate) fn run(&self) {
         self.inner.run();
+        tokio::spawn(self.clone().send_heartbeats());
+    }
+
+    /// Sends heartbeats whenever this member leads, until consensus stops.
+    async fn send_heartbeats(self) {
+        let interval = Duration::from_millis(self.config.heartbeat_ms);
+        while tokio::time::timeout(interval, self.stopping.begun()).await.is_err() {
+            if self.inner.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Stops taking part. Queued work is lost; durable data stays.

@@ -136,21 +136,18 @@ impl Network {
     fn append<'a>(
         &'a mut self,
         mut requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'a,
-        option: &RPCOption,
     ) -> Answers<'a> {
         if self.lane != Lane::Heartbeats {
             return self.pipeline(requests);
         }
-        // openraft makes a stream for each heartbeat, and drops it after this time.
-        let interval = option.hard_ttl();
-        let answer = async move { Some(self.heartbeat(requests.next().await?, interval).await) };
+        // openraft makes a stream for each heartbeat, and drops it after a timeout.
+        let answer = async move { Some(self.heartbeat(requests.next().await?).await) };
         stream::once(answer).filter_map(std::future::ready).boxed()
     }
 
-    fn open_link(
-        &self,
-        limit: Duration,
-    ) -> BoxFuture<'static, Result<Link<AppendRequest>, CallError>> {
+    fn open_link(&self) -> BoxFuture<'static, Result<Link<AppendRequest>, CallError>> {
+        // TCP, TLS and the upgrade to frames take a round trip each.
+        let limit = self.append_timeout * 3 / 2;
         let (peers, target, urls, lane) =
             (self.peers.clone(), self.target, self.urls.clone(), self.lane);
         Box::pin(async move {
@@ -182,10 +179,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = stream::once(std::future::ready(request));
-        let answer = self.append(request, &option).next().await;
+        let answer = self.append(request).next().await;
         let none = || Err(unreachable(CallError::Closed));
         answer.unwrap_or_else(none).map(Into::into)
     }
@@ -193,12 +190,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        Box::pin(std::future::ready(Ok(self.append(requests, &option))))
+        Box::pin(std::future::ready(Ok(self.append(requests))))
     }
 
     async fn vote(

@@ -18,6 +18,9 @@ pub(crate) struct RaftConfig {
 /// An openraft member first waits until the lease of the last leader has expired, which takes the greater of the two
 /// timeouts, and then for a time between the two. With 0.3 and 0.7 × the flag's time, it stands for election after 1.0
 /// to 1.4 × that time; an etcd member after 1 to 2 × that time.
+///
+/// openraft gives a heartbeat up after its `heartbeat_interval`, so a more distant follower would never confirm its
+/// leader. Therefore `Raft::run` triggers the heartbeats, and that setting is only their timeout.
 pub(super) fn openraft_config(
     config: &RaftConfig,
 ) -> Result<openraft::Config, openraft::ConfigError> {
@@ -29,8 +32,10 @@ pub(super) fn openraft_config(
         heartbeat_interval: heartbeat,
         election_timeout_min: election_min,
         election_timeout_max: election_max,
+        enable_heartbeat: false,
+        // Less than an interval, or a late heartbeat would suppress the next one.
         heartbeat_min_interval: Some(if heartbeat * 5 / 2 + 1 < election_min {
-            heartbeat
+            heartbeat / 2
         } else {
             0
         }),
@@ -53,7 +58,10 @@ pub(super) fn openraft_config(
         backoff: "10ms 20ms ...500ms".to_owned(),
         ..openraft::Config::default()
     };
-    config.validate()
+    // openraft checks its election timer every fifth of this time, which must not exceed a heartbeat.
+    let timeout = (election_min - 1).min(4 * heartbeat);
+    // The validation is about the time between heartbeats.
+    Ok(openraft::Config { heartbeat_interval: timeout, ..config.validate()? })
 }
 
 #[cfg(test)]

@@ -7,7 +7,10 @@ use super::scene::{NAMES, Scene, serves, view};
 /// The scenes' interval of heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(50);
 
-/// One slow moment makes heartbeats late. Afterwards a round trip fits into a heartbeat, but a new connection does not.
+/// The time of a message between distant members.
+const DISTANT: Duration = Duration::from_millis(42);
+
+/// One slow moment makes heartbeats late. Afterwards a round trip takes almost one interval, or almost two.
 #[test]
 fn an_idle_cluster_of_distant_members_keeps_its_leader() {
     let mut scene = Scene::with_tick(31, 2);
@@ -15,14 +18,33 @@ fn an_idle_cluster_of_distant_members_keeps_its_leader() {
     let leader = scene.leader();
     let term = |scene: &Scene| view(&scene.machines[leader]).expect("it runs").at().term;
     let before = term(&scene);
-    for (slow, lasts) in [(HEARTBEAT * 3 / 5, 2 * HEARTBEAT), (2 * HEARTBEAT, HEARTBEAT)] {
+    for (slow, usual) in [(2 * HEARTBEAT, HEARTBEAT * 2 / 5), (HEARTBEAT * 6 / 5, DISTANT)] {
         scene.distance(leader, slow);
-        scene.pass(lasts);
-        scene.distance(leader, HEARTBEAT * 2 / 5);
+        scene.pass(HEARTBEAT);
+        scene.distance(leader, usual);
         scene.pass(Duration::from_secs(4));
         scene.read(leader, false).expect("a quorum confirms the leader");
         assert_eq!(term(&scene), before, "after messages that took {slow:?}");
     }
+}
+
+/// The new leader needs new connections, which take longer than the timeout of a heartbeat.
+#[test]
+fn distant_members_elect_a_leader_that_stays() {
+    let mut scene = Scene::with_tick(34, 2);
+    scene.pause(true);
+    let former = scene.leader();
+    (0..NAMES.len()).for_each(|member| scene.distance(member, DISTANT));
+    scene.end(former, None);
+    scene.pass(Duration::from_secs(5));
+    let member = (former + 1) % NAMES.len();
+    let term = |scene: &Scene| scene.machines[member].node().expect("it runs").header().term;
+    let before = term(&scene);
+    scene.pass(Duration::from_secs(4));
+    for other in [member, (former + 2) % NAMES.len()] {
+        scene.read(other, false).expect("a quorum confirms the leader");
+    }
+    assert_eq!(term(&scene), before);
 }
 
 /// No election timeout is shorter than three heartbeats.

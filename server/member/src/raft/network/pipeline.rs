@@ -175,9 +175,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         }
         let link = match self.link.take() {
             Some(link) => link,
-            None => {
-                self.network.open_link(self.network.append_timeout).await.map_err(unreachable)?
-            }
+            None => self.network.open_link().await.map_err(unreachable)?,
         };
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let request = wire::to_append(request);
