@@ -110,6 +110,10 @@ impl Progress {
     /// # Errors
     /// A member of a healthy quorum acknowledged none for too long.
     pub fn judge_writes(&mut self, now_ms: u64, acknowledged_ms: &[u64]) -> Result<(), String> {
+        // Links often work sooner than they count. Once a quorum has served, it has evidently reached the leader.
+        let mut served_ms = acknowledged_ms[self.members()].to_vec();
+        served_ms.sort_unstable();
+        self.excuse_parted(now_ms, served_ms[(served_ms.len() - 1) / 2]);
         for member in self.members() {
             let since_ms = self.in_quorum_since(member).max(self.excused_ms[member]);
             let is_due = now_ms.saturating_sub(since_ms) > self.limit_ms;
@@ -144,14 +148,22 @@ impl Progress {
             self.changed_ms = self.changed_ms.max(now_ms + recovery_ms);
             (self.condition, self.has_moved) = (condition, false);
         }
-        let Some(leader) = self.leader else { return };
-        let (reached, parted): (Vec<_>, Vec<_>) =
-            self.members().partition(|member| self.works_from_ms[leader][*member] < now_ms);
         // A fourth member may not have joined yet, or may have left.
-        if reached.len() >= self.members().len().div_ceil(2) {
-            for member in parted {
-                self.excused_ms[member] = self.excused_ms[member].max(now_ms);
-            }
+        if self.parted(now_ms).len() <= self.members().len() / 2 {
+            self.excuse_parted(now_ms, now_ms);
+        }
+    }
+
+    /// The members whose link to the leader does not count.
+    fn parted(&self, now_ms: u64) -> Vec<usize> {
+        let Some(leader) = self.leader else { return Vec::new() };
+        self.members().filter(|member| self.works_from_ms[leader][*member] >= now_ms).collect()
+    }
+
+    /// A quorum reached the leader at `reached_ms`, so the members that are parted from it did not need to serve then.
+    fn excuse_parted(&mut self, now_ms: u64, reached_ms: u64) {
+        for member in self.parted(now_ms) {
+            self.excused_ms[member] = self.excused_ms[member].max(reached_ms);
         }
     }
 
@@ -212,6 +224,8 @@ mod tests {
         assert!(passes(&condition(&[0], &[(1, 2)]), &[]), "no healthy quorum can talk");
         assert!(!passes(&condition(&[], &[(0, 1), (0, 2)]), &[0]), "the leader is uncallable");
         assert!(passes(&condition(&[], &[(0, 1)]), &[0, 2]), "a quorum reaches the leader");
+        assert!(passes(&condition(&[], &[(0, 1), (0, 2)]), &[0, 2]), "one link works after all");
+        assert!(!passes(&condition(&[], &[(0, 2)]), &[0, 2]), "its own link has no fault");
     }
 
     #[test]

@@ -190,7 +190,11 @@ impl FinishedStore for Finished {
     }
 
     fn make_live(&self) -> Result<(), StoreError> {
-        *self.stores.lock() = self.stored.clone();
+        let mut live = self.stores.lock();
+        if live.inner.is_cut() {
+            return Err(StoreError::Failed("the power is off".into()));
+        }
+        *live = self.stored.clone();
         self.stores.installs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -216,5 +220,15 @@ mod tests {
         assert!(!survivor.is_cut());
         assert_eq!(content(&*survivor.live()).unwrap(), before);
         survivor.live().commit(&second).unwrap();
+    }
+
+    #[test]
+    fn no_state_becomes_live_without_power() {
+        let stores = MemStores::new();
+        let first = checkpoint(1).build();
+        let received = stores.create().unwrap().finish(&first.meta).unwrap();
+        stores.fail_next_commit(Fault::BeforeMeta);
+        stores.live().commit(&first).unwrap_err();
+        assert!(received.make_live().is_err() && stores.is_cut());
     }
 }

@@ -300,7 +300,6 @@ impl Nemesis {
                 self.count_cut(cut);
                 self.crash(sim, member, true, now_ms);
             }
-            // Cancels faults that wait for the next sync.
             self.machines[member].disarm();
             self.start(sim, member);
         }

@@ -94,7 +94,6 @@ impl Machine {
         state.clock.drift_us = 0;
         state.disk.set_capacity(None);
         state.disk.heal();
-        state.stores.heal();
     }
 
     /// The next operation of this kind fails, as a dying device's does.
@@ -202,9 +201,11 @@ impl Machine {
         self.state().stores.fail_next_commit(Fault::BeforeMeta);
     }
 
-    /// Lets the next sync succeed.
+    /// Cancels the power cuts that wait for the next sync or checkpoint.
     pub fn disarm(&self) {
-        self.state().disk.on_sync(|| {});
+        let state = self.state();
+        state.disk.on_sync(|| {});
+        state.stores.heal();
     }
 
     /// Leaves on the disk what survives a power cut, or only a killed process. Its host must not run.

@@ -30,6 +30,22 @@ const KEPT: &[(u64, &str)] = &[
     (225, "the search took a put for a delete whose request the checker no longer kept"),
     (800_143, "two wrong reads cost a second member its log, which no cluster of three survives"),
     (800_181, "after a late heartbeat, each new connection for heartbeats was given up too soon"),
+    (
+        2_006_050,
+        "an earlier fault ended the leader before it could tell a member that was set back",
+    ),
+    (
+        2_008_686,
+        "the only copy of an entry was deleted before a member that was set back had it again",
+    ),
+    (
+        2_008_074,
+        "a received state replaced a simulated store without power, which hid the power cut",
+    ),
+    (
+        2_004_370,
+        "the judge did not know that a quorum reached the leader over a link repaired early",
+    ),
 ];
 
 /// Events that must have happened in a batch; without them it proves nothing.
