@@ -21,7 +21,10 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 fn no_rollout_takes_the_quorum() -> Result<()> {
     let kubernetes = Kubernetes::start()?;
     let logs = || kubernetes.processes.iter().map(Member::tail).collect::<Vec<_>>().join("\n");
-    rollouts(&kubernetes).map_err(|error| error.context(logs()))
+    rollouts(&kubernetes).map_err(|error| {
+        let state = kubernetes.state().unwrap_or_else(|error| error.to_string());
+        error.context(state).context(logs())
+    })
 }
 
 fn rollouts(kubernetes: &Kubernetes) -> Result<()> {
@@ -72,6 +75,15 @@ fn rollouts(kubernetes: &Kubernetes) -> Result<()> {
     for pod in [0, 2, 1] {
         kubernetes.resumes(pod, "4")?;
     }
+
+    // A deletion that has begun has used the budget up, and must still end. The finalizer holds it in that state.
+    kubernetes
+        .run("kubectl", r#"patch pod kvd-2 -p {"metadata":{"finalizers":["kvd.test/hold"]}}"#)?;
+    kubernetes.run("kubectl", "delete pod kvd-2 --wait=false")?;
+    kubernetes.guards(1)?;
+    kubernetes.try_deletion(2)?;
+    kubernetes.run("kubectl", r#"patch pod kvd-2 -p {"metadata":{"finalizers":null}}"#)?;
+    kubernetes.starts(2, "4")?;
 
     kubernetes.run("kubectl", "scale statefulset kvd --replicas=0")?;
     wait::until("all pods are gone", || Ok(kubernetes.call(PODS, &[])?["items"] == json!([])))
@@ -171,6 +183,15 @@ impl Kubernetes {
         Ok(serde_json::from_str(&self.curl(path, flags)?)?)
     }
 
+    /// What the controllers and the policy go by.
+    fn state(&self) -> Result<String> {
+        self.run(
+            "kubectl",
+            "get pods,poddisruptionbudgets --output=custom-columns=NAME:.metadata.name,\
+             DELETED:.metadata.deletionTimestamp,IMAGE:.spec.containers[0].image,STATUS:.status",
+        )
+    }
+
     fn upgrade(&self, flags: &str) -> Result<()> {
         self.run("helm", &format!("upgrade kvd chart/ --reuse-values {flags}")).map(drop)
     }
@@ -219,12 +240,16 @@ impl Kubernetes {
         self.set_ready(pod, true)
     }
 
+    /// Deletes this pod as the controller, in a dry run.
+    fn try_deletion(&self, pod: usize) -> Result<()> {
+        let user = format!("-HImpersonate-User: {CONTROLLER}");
+        self.curl(&format!("{PODS}/kvd-{pod}?dryRun=All"), &["-XDELETE", &user]).map(drop)
+    }
+
     /// Waits until the API server would refuse to delete this pod, because it learns of policies and budgets late.
     fn guards(&self, pod: usize) -> Result<()> {
-        let path = format!("{PODS}/kvd-{pod}?dryRun=All");
-        let user = format!("-HImpersonate-User: {CONTROLLER}");
         wait::until("the policy is in force", || {
-            let deleted = self.curl(&path, &["-XDELETE", &user]);
+            let deleted = self.try_deletion(pod);
             Ok(deleted.is_err_and(|error| error.to_string().contains("the rollout waits")))
         })
     }

@@ -33,6 +33,9 @@ spec:
       expression: >-
         has(oldObject.status.conditions) &&
         oldObject.status.conditions.exists(it, it.type == 'Ready' && it.status == 'True')
+    # The API server asks again after it has marked the pod, and by then the budget may count the pod as gone.
+    - name: not-terminating
+      expression: "!has(oldObject.metadata.deletionTimestamp)"
   variables:
     - name: ordinal
       expression: int(oldObject.metadata.name.substring(oldObject.metadata.name.lastIndexOf('-') + 1))
