@@ -264,7 +264,8 @@ func (p planner) drawTampering() {
 			slices.Reverse(shown[1:])
 			return shown, trusted
 		}
-	case p.has(12, "an intermediate is trusted", ""):
+	// On a trusted certificate, kvd only warns of a critical key identifier.
+	case !slices.Contains(p.traits, "a critical key identifier") && p.has(12, "an intermediate is trusted", ""):
 		p.tamper = func(shown, _ certificates) (certificates, certificates) { return shown, shown[len(shown)-1:] }
 	}
 }
