@@ -183,7 +183,7 @@ impl Kubernetes {
         Ok(serde_json::from_str(&self.curl(path, flags)?)?)
     }
 
-    /// What the controllers and the policy go by.
+    /// Lists the pods and budgets, which explain why a rollout waits.
     fn state(&self) -> Result<String> {
         self.run(
             "kubectl",
