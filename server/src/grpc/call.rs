@@ -35,8 +35,8 @@ pub(crate) struct Call {
 
 /// The messages of a stream of requests. Each keeps its share of the budget until the service drops it.
 ///
-/// The largest one counts against the claim as long as the stream lasts: tonic keeps a buffer of that size, and the
-/// Watch service holds a copy while it identifies the user.
+/// The largest one counts against the claim as long as the stream lasts, because the Watch service holds a copy
+/// while it identifies the user.
 pub(crate) fn messages(
     requests: Incoming<Received>,
     claim: Arc<Claim>,

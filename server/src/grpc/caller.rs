@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use kvd_member::{Caller, User, audit};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::account::Account;
-use super::{request_id, status};
+use super::status;
 use crate::credentials::{Credentials, Proof, Unidentified};
 
 /// The caller of a stream of requests. As in etcd, each request checks the stream's token again, which also extends
@@ -32,17 +32,6 @@ impl StreamCaller {
         let proof = credentials.proof(headers, anonymous.client.as_deref());
         let proof = proof.map_err(|reason| refused(&anonymous, reason))?;
         Ok(Self { anonymous, account, credentials, proof })
-    }
-
-    /// The same for a stream of a generated service.
-    pub(crate) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
-        let credentials = request.extensions().get::<Arc<Credentials>>().cloned();
-        let credentials =
-            credentials.ok_or_else(|| Status::internal("kvd: a stream without credentials"))?;
-        let account = request.extensions().get::<Arc<Account>>().cloned();
-        let account =
-            account.ok_or_else(|| Status::internal("kvd: a stream without an account"))?;
-        Self::new(credentials, of(request)?, account, request.metadata().as_ref())
     }
 
     /// The caller of the next request.
@@ -75,26 +64,6 @@ fn refused(caller: &Caller, reason: Unidentified) -> Status {
 /// Whether the caller wants its call to fail, or its stream to end, if this member has no leader.
 pub(crate) fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
-}
-
-/// The caller of a request to a generated service.
-pub(crate) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
-    let caller = request.extensions().get::<Caller>().cloned();
-    caller.ok_or_else(|| Status::internal("kvd: a call without a caller"))
-}
-
-/// The same for a write, with the id that the client gave it. Other requests ignore an id, even a malformed one.
-pub(crate) fn of_write<T>(request: &Request<T>) -> Result<Caller, Status> {
-    let mut caller = of(request)?;
-    caller.request_id = request_id::of(request.metadata().as_ref())?;
-    Ok(caller)
-}
-
-/// A request to another service on behalf of the same caller.
-pub(crate) fn request<T>(caller: &Caller, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.extensions_mut().insert(caller.clone());
-    request
 }
 
 #[cfg(test)]

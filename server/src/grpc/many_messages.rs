@@ -1,4 +1,5 @@
-//! The body of a stream of responses. Each is a head, followed by events that were encoded once for all watchers.
+//! The body of a stream of responses. Each is a head; that of a watch is followed by events that were encoded once for
+//! all watchers.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -7,8 +8,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use axum::body::Body;
+use axum::response::Response;
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
 use http_body::Frame;
 use kvd_member::budget::holding;
@@ -16,7 +19,8 @@ use kvd_member::watch::Batch;
 use prost::Message;
 use tonic::Status;
 
-use super::messages::{prefix, trailers};
+use super::call;
+use super::messages::{PREFIX_BYTES, prefix, trailers};
 
 /// Responses that are ready are sent together up to this size, unless one is larger.
 const BYTES_TOGETHER: usize = 32 << 10;
@@ -31,6 +35,14 @@ pub(crate) struct Outgoing<M> {
     pub(crate) head: M,
     /// The batch of events, and which of them the message contains.
     pub(crate) events: Option<(Arc<Batch>, Range<usize>)>,
+}
+
+/// A response of messages without events. It ends with the first error.
+pub(crate) fn respond<M: Message + 'static>(
+    messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
+) -> Response {
+    let responses = messages.map_ok(|head| Outgoing { head, events: None }).boxed();
+    call::respond(HeaderMap::new(), Body::new(ManyMessages::new(responses)))
 }
 
 /// Responses, followed by the status with which their stream ends.
@@ -107,11 +119,12 @@ impl Frames {
     fn put(&mut self, response: &Outgoing<impl Message>) {
         let events = response.events.as_ref();
         let events = events.map_or(&[][..], |(batch, part)| &batch.events[part.clone()]);
-        let length = response.head.encoded_len() + events.iter().map(Bytes::len).sum::<usize>();
-        let before = self.open.len();
+        let head_bytes = response.head.encoded_len();
+        let length = head_bytes + events.iter().map(Bytes::len).sum::<usize>();
+        self.open.reserve(PREFIX_BYTES + head_bytes);
         self.open.extend_from_slice(&prefix(length as u64));
         response.head.encode_raw(&mut self.open);
-        self.bytes += self.open.len() - before;
+        self.bytes += PREFIX_BYTES + head_bytes;
         self.rest.clone_from(&response.events);
     }
 

@@ -72,7 +72,7 @@ impl Method {
     }
 
     /// Whether a call is a stream of requests. Its service identifies the user anew for each of them.
-    pub(super) fn has_many_requests(&self) -> bool {
+    pub(crate) fn has_many_requests(&self) -> bool {
         self.id.kind == BIDI_STREAM
     }
 
@@ -122,17 +122,17 @@ pub(super) fn find(path: &str) -> Result<usize, Unknown<'_>> {
 
 pub(crate) const KV: &str = "etcdserverpb.KV";
 pub(crate) const WATCH: &str = "etcdserverpb.Watch";
-const LEASE: &str = "etcdserverpb.Lease";
-const CLUSTER: &str = "etcdserverpb.Cluster";
-const MAINTENANCE: &str = "etcdserverpb.Maintenance";
-const AUTH: &str = "etcdserverpb.Auth";
-const LOCK: &str = "v3lockpb.Lock";
-const ELECTION: &str = "v3electionpb.Election";
-const SESSIONS: &str = "kvd.v1.Sessions";
-const MEMBERS: &str = "kvd.members.v1.Members";
-const QUOTAS: &str = "kvd.quota.v1.Quotas";
-const INSIGHT: &str = "kvd.insight.v1.Insight";
-const HEALTH: &str = "grpc.health.v1.Health";
+pub(crate) const LEASE: &str = "etcdserverpb.Lease";
+pub(crate) const CLUSTER: &str = "etcdserverpb.Cluster";
+pub(crate) const MAINTENANCE: &str = "etcdserverpb.Maintenance";
+pub(crate) const AUTH: &str = "etcdserverpb.Auth";
+pub(crate) const LOCK: &str = "v3lockpb.Lock";
+pub(crate) const ELECTION: &str = "v3electionpb.Election";
+pub(crate) const SESSIONS: &str = "kvd.v1.Sessions";
+pub(crate) const MEMBERS: &str = "kvd.members.v1.Members";
+pub(crate) const QUOTAS: &str = "kvd.quota.v1.Quotas";
+pub(crate) const INSIGHT: &str = "kvd.insight.v1.Insight";
+pub(crate) const HEALTH: &str = "grpc.health.v1.Health";
 
 const UNARY: &str = "unary";
 const SERVER_STREAM: &str = "server_stream";

@@ -5,22 +5,18 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
-use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use kvd_core::outcome::Rejection;
 use kvd_member::budget::Share;
 use kvd_member::error::RequestError;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 
 use super::messages::{PREFIX_BYTES, prefix};
-use super::{call, status};
 
 /// A message, followed by the status OK.
 pub(crate) struct OneMessage {
@@ -30,9 +26,9 @@ pub(crate) struct OneMessage {
 }
 
 impl OneMessage {
-    /// Encodes a message; `None` if it has 4 GiB or more.
-    fn of(message: &impl Message) -> Option<Self> {
-        Some(Self { message: Some(encode(message)?), ended: false })
+    /// Sends a message that has its prefix.
+    pub(super) fn new(message: Bytes) -> Self {
+        Self { message: Some(message), ended: false }
     }
 
     /// Keeps the share until the message is sent.
@@ -60,18 +56,8 @@ impl OneMessage {
                 0
             }
         };
-        Self { message: Some(Bytes::from(middle).slice(start..)), ended: false }
+        Self::new(Bytes::from(middle).slice(start..))
     }
-}
-
-/// A response of one message, which keeps the share until it is sent.
-pub(crate) fn respond(
-    (answer, share): (tonic::Response<impl Message>, Share),
-) -> Result<Response, Status> {
-    let (metadata, message, _extensions) = answer.into_parts();
-    let too_large = || status::rejected(Rejection::AnswerTooLarge);
-    let body = OneMessage::of(&message).ok_or_else(too_large)?;
-    Ok(call::respond(metadata.into_headers(), Body::new(body.counted(share))))
 }
 
 /// A message with its prefix; `None` if it has 4 GiB or more.
@@ -180,9 +166,7 @@ mod tests {
     fn a_message_whose_length_does_not_fit_its_prefix_is_refused() {
         let kv =
             kvd_proto::mvccpb::KeyValue { value: vec![0; 1 << 20].into(), ..Default::default() };
-        let of = |keys| {
-            OneMessage::of(&RangeResponse { kvs: vec![kv.clone(); keys], ..Default::default() })
-        };
+        let of = |keys| encode(&RangeResponse { kvs: vec![kv.clone(); keys], ..Default::default() });
         assert!(of(1).is_some() && of(4096).is_none());
     }
 

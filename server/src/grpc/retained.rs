@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_member::error::Unavailable;
 use rustix::process::{Resource, getrlimit};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::status;
 
@@ -70,12 +70,6 @@ impl Retained {
 }
 
 impl Claim {
-    /// The claim of a lasting call to a generated service.
-    pub(crate) fn of<T>(request: &Request<T>) -> Result<Arc<Self>, Status> {
-        let claim = request.extensions().get::<Arc<Self>>().cloned();
-        claim.ok_or_else(|| Status::internal("kvd: a lasting call without a claim"))
-    }
-
     /// A further claim of the same address.
     pub(super) fn another(&self, bytes: usize) -> Result<Arc<Self>, Status> {
         self.retained.claim(self.address, bytes)

@@ -1,18 +1,20 @@
 //! gRPC's health service. It reports SERVING while the member is ready for traffic, but not while it is sick or stops.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt, stream};
+use axum::response::Response;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, stream};
+use kvd_member::budget::Share;
 use kvd_member::node::Node;
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::health as pb;
 use kvd_proto::health::health_check_response::ServingStatus;
-use kvd_proto::health::health_server::Health;
 use tokio_stream::wrappers::WatchStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use crate::grpc::status;
+use crate::grpc::one_request::OneRequest;
+use crate::grpc::{many_messages, status};
 
 /// Serves health.
 pub(crate) struct HealthService {
@@ -25,38 +27,33 @@ impl HealthService {
     pub(crate) fn new(node: Arc<Node>, shutdown: Shutdown) -> Self {
         Self { node, shutdown }
     }
-}
 
-#[tonic::async_trait]
-impl Health for HealthService {
-    async fn check(
-        &self,
-        request: Request<pb::HealthCheckRequest>,
-    ) -> Result<Response<pb::HealthCheckResponse>, Status> {
-        // As in etcd, only the server as a whole has a status.
-        if !request.into_inner().service.is_empty() {
-            return Err(Status::not_found("unknown service"));
+    /// Answers a call of one of its methods.
+    pub(super) fn answer(&self, request: &OneRequest<'_>) -> Result<Response, Status> {
+        let pb::HealthCheckRequest { service } = request.decode()?;
+        match request.name() {
+            // As in etcd, only the server as a whole has a status.
+            "Check" if !service.is_empty() => Err(Status::not_found("unknown service")),
+            "Check" => {
+                let ready = self.node.is_ready() && !self.shutdown.is_begun();
+                let mut response = tonic::Response::new(answer(serving(ready)));
+                if let Some(cause) = self.node.hindrance() {
+                    *response.metadata_mut() = status::with_cause(cause);
+                }
+                request.respond_with((response, Share::default()))
+            }
+            "Watch" => Ok(many_messages::respond(self.watch(&service).map(|it| Ok(answer(it))))),
+            _ => Err(request.unknown()),
         }
-        let ready = self.node.is_ready() && !self.shutdown.is_begun();
-        let mut response = Response::new(answer(serving(ready)));
-        if let Some(cause) = self.node.hindrance() {
-            *response.metadata_mut() = status::with_cause(cause);
-        }
-        Ok(response)
     }
 
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::HealthCheckResponse, Status>> + Send>>;
-
-    async fn watch(
-        &self,
-        request: Request<pb::HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    /// The status of a service, and its changes until the member stops.
+    fn watch(&self, service: &str) -> BoxStream<'static, ServingStatus> {
         let shutdown = self.shutdown.clone();
         let stopping = async move { shutdown.begun().await };
-        if !request.into_inner().service.is_empty() {
-            let unknown = stream::iter([Ok(answer(ServingStatus::ServiceUnknown))]);
-            let open = unknown.chain(stream::pending()).take_until(stopping);
-            return Ok(Response::new(Box::pin(open)));
+        if !service.is_empty() {
+            let unknown = stream::iter([ServingStatus::ServiceUnknown]);
+            return unknown.chain(stream::pending()).take_until(stopping).boxed();
         }
         let started = WatchStream::new(self.node.readiness()).map(drop);
         let judged = WatchStream::from_changes(self.node.condition()).map(drop);
@@ -64,11 +61,9 @@ impl Health for HealthService {
         let changes = stream::select(started, judged).filter_map(move |()| {
             let ready = node.is_ready();
             let is_news = told.replace(ready) != Some(ready);
-            std::future::ready(is_news.then(|| Ok(answer(serving(ready)))))
+            std::future::ready(is_news.then(|| serving(ready)))
         });
-        let last = stream::iter([Ok(answer(ServingStatus::NotServing))]);
-        let until_stop = changes.take_until(Box::pin(stopping)).chain(last);
-        Ok(Response::new(Box::pin(until_stop)))
+        changes.take_until(stopping).chain(stream::iter([ServingStatus::NotServing])).boxed()
     }
 }
 

@@ -20,9 +20,9 @@ use super::convert::{header, kv as convert};
 use super::range::Encoded;
 use super::range_stream;
 use super::write::write;
-use crate::grpc::call::{Call, decode, respond};
-use crate::grpc::methods::KV;
-use crate::grpc::{one_message, request_id, status, txn_parts};
+use crate::grpc::call::respond;
+use crate::grpc::one_request::OneRequest;
+use crate::grpc::{request_id, status, txn_parts};
 
 /// An answer, and the share of the budget that covers its memory until it is sent.
 pub(super) type Counted<T> = Result<(Response<T>, Share), Status>;
@@ -38,49 +38,50 @@ impl KvService {
         Self { node }
     }
 
-    /// Answers a call of one of its methods. Each has one request.
-    pub(super) async fn answer(&self, call: Call) -> Result<axum::response::Response, Status> {
-        let Call { method, mut caller, head, requests, claim, account } = call;
-        let (message, _share) = requests.only().await?;
-        let key = txn_parts::first_key(&message, method.id.name == "Txn");
-        caller.kind = Kind::of(key.unwrap_or_default());
+    /// Answers a call of one of its methods.
+    pub(super) async fn answer(
+        &self,
+        mut request: OneRequest<'_>,
+    ) -> Result<axum::response::Response, Status> {
+        let key = txn_parts::first_key(&request.message, request.name() == "Txn");
+        request.caller.kind = Kind::of(key.unwrap_or_default());
         key.into_iter().for_each(tally::about);
-        if let Some(claim) = claim {
-            // A streamed range keeps slices of its request.
-            claim.keep(message.len())?;
-        }
-        match method.id.name {
+        match request.name() {
             "Range" => {
-                let keys = self.range(&caller, decode(message)?).await?;
-                Ok(respond(HeaderMap::new(), keys.into_body(&self.node, &caller).await?))
+                let keys = self.range(&request.caller, request.decode()?).await?;
+                Ok(respond(HeaderMap::new(), keys.into_body(&self.node, &request.caller).await?))
             }
             "Put" => {
-                caller.request_id = request_id::of(&head.headers)?;
-                one_message::respond(self.put(&caller, decode(message)?).await?)
+                request.take_id()?;
+                request.respond_with(self.put(&request.caller, request.decode()?).await?)
             }
             "Txn" => {
-                let txn = decode(message)?;
+                let txn = request.decode()?;
                 if !convert::is_read_only(&txn) {
-                    caller.request_id = request_id::of(&head.headers)?;
+                    request.take_id()?;
                 }
-                one_message::respond(self.txn(&caller, txn).await?)
+                request.respond_with(self.txn(&request.caller, txn).await?)
             }
             "DeleteRange" => {
-                caller.request_id = request_id::of(&head.headers)?;
-                one_message::respond(self.delete_range(&caller, decode(message)?).await?)
+                request.take_id()?;
+                request.respond_with(self.delete_range(&request.caller, request.decode()?).await?)
             }
             "Compact" => {
-                caller.request_id = request_id::of(&head.headers)?;
+                request.take_id()?;
                 // Boxed, so that the future of each call stays small.
-                one_message::respond(Box::pin(self.compact(&caller, decode(message)?)).await?)
+                let compacted = Box::pin(self.compact(&request.caller, request.decode()?));
+                request.respond_with(compacted.await?)
             }
             "RangeStream" => {
-                let account = account.expect("a stream is a lasting call");
-                let pieces =
-                    range_stream::open(Arc::clone(&self.node), caller, account, decode(message)?)?;
+                let lasting = request.claim.take().zip(request.account.take());
+                let (claim, account) = lasting.expect("a stream is a lasting call");
+                // A streamed range keeps slices of its request.
+                claim.keep(request.message.len())?;
+                let (node, range) = (Arc::clone(&self.node), request.decode()?);
+                let pieces = range_stream::open(node, request.caller, account, range)?;
                 Ok(respond(HeaderMap::new(), pieces))
             }
-            name => Err(Status::unimplemented(format!("unknown method {name} for service {KV}"))),
+            _ => Err(request.unknown()),
         }
     }
 

@@ -3,26 +3,31 @@
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use axum::response::Response;
 use futures_util::{Stream, StreamExt, stream};
 use kvd_core::command::{Command, LeaseGrant, LeaseRevoke};
 use kvd_core::ids::LeaseId;
 use kvd_core::outcome::Response as Answer;
+use kvd_member::Caller;
 use kvd_member::error::Unavailable;
 use kvd_member::node::Node;
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
-use kvd_proto::etcdserverpb::lease_server::Lease;
 use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 
 use super::convert::header;
+use super::kv::Counted;
 use super::leader_loss;
 use super::write::write;
+use crate::credentials::Credentials;
+use crate::grpc::call::{self, Call, decode};
 use crate::grpc::caller::StreamCaller;
 use crate::grpc::limits::LEASE_RENEWALS_PER_STREAM;
-use crate::grpc::{caller, request_id, status};
+use crate::grpc::one_request::OneRequest;
+use crate::grpc::{caller, many_messages, request_id, status};
 
 /// Bytes that a lease counts against the quota.
 const GRANT_COST_BYTES: u64 = 64;
@@ -48,56 +53,76 @@ impl LeaseService {
         let mut ids = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
         LeaseId(ids.random_range(1..=i64::MAX))
     }
-}
 
-#[tonic::async_trait]
-impl Lease for LeaseService {
-    async fn lease_grant(
+    /// Answers a call of one of its methods with one request.
+    pub(super) async fn answer(&self, mut request: OneRequest<'_>) -> Result<Response, Status> {
+        match request.name() {
+            "LeaseGrant" => {
+                request.take_id()?;
+                request.respond_with(self.grant(&request.caller, request.decode()?).await?)
+            }
+            "LeaseRevoke" => {
+                request.take_id()?;
+                request.respond_with(self.revoke(&request.caller, request.decode()?).await?)
+            }
+            "LeaseTimeToLive" => {
+                request.respond_with(self.time_to_live(&request.caller, request.decode()?).await?)
+            }
+            "LeaseLeases" => {
+                let pb::LeaseLeasesRequest {} = request.decode()?;
+                request.respond(self.list(&request.caller).await?)
+            }
+            _ => Err(request.unknown()),
+        }
+    }
+
+    /// Grants a lease.
+    pub(super) async fn grant(
         &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let caller = caller::of_write(&request)?;
-        let request = request.into_inner();
+        caller: &Caller,
+        request: pb::LeaseGrantRequest,
+    ) -> Counted<pb::LeaseGrantResponse> {
         let limits = self.node.limits();
         let least_seconds = ttl_seconds_min(limits.election_ms, limits.heartbeat_ms);
         let grant =
             LeaseGrant { id: self.id(request.id), ttl_seconds: request.ttl.max(least_seconds) };
         let grant = Ok(Command::LeaseGrant(grant));
-        let (applied, _share) = write(&self.node, &caller, GRANT_COST_BYTES, grant).await?;
+        let (applied, share) = write(&self.node, caller, GRANT_COST_BYTES, grant).await?;
         let header = header(self.node.header(), applied.revision);
         match applied.outcome {
             Ok(Answer::LeaseGrant { id, ttl_seconds }) => {
                 let error = String::new();
                 let granted = pb::LeaseGrantResponse { header, id: id.0, ttl: ttl_seconds, error };
-                Ok(request_id::answer(granted, applied.repeated))
+                Ok((request_id::answer(granted, applied.repeated), share))
             }
             _ => Err(status::wrong_answer()),
         }
     }
 
-    async fn lease_revoke(
+    async fn revoke(
         &self,
-        request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let caller = caller::of_write(&request)?;
-        let revoke = LeaseRevoke { id: LeaseId(request.into_inner().id) };
-        let (applied, _share) =
-            write(&self.node, &caller, 0, Ok(Command::LeaseRevoke(revoke))).await?;
+        caller: &Caller,
+        request: pb::LeaseRevokeRequest,
+    ) -> Counted<pb::LeaseRevokeResponse> {
+        let revoke = Ok(Command::LeaseRevoke(LeaseRevoke { id: LeaseId(request.id) }));
+        let (applied, share) = write(&self.node, caller, 0, revoke).await?;
         // If the client used the request id before, this may be the answer to a request of another kind.
         let Ok(Answer::LeaseRevoke) = applied.outcome else { return Err(status::wrong_answer()) };
         let header = header(self.node.header(), applied.revision);
-        Ok(request_id::answer(pb::LeaseRevokeResponse { header }, applied.repeated))
+        Ok((request_id::answer(pb::LeaseRevokeResponse { header }, applied.repeated), share))
     }
 
-    type LeaseKeepAliveStream =
-        Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
-
-    async fn lease_keep_alive(
+    /// Opens a stream of renewals.
+    pub(super) fn keep_alive(
         &self,
-        requests: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let caller = Arc::new(StreamCaller::of(&requests)?);
-        let wants_leader = caller::wants_leader(requests.metadata().as_ref());
+        call: Call,
+        credentials: Arc<Credentials>,
+    ) -> Result<Response, Status> {
+        let Call { caller, head, requests, claim, account, .. } = call;
+        let (claim, account) = claim.zip(account).expect("a stream is a lasting call");
+        let requests = call::messages(requests, claim).map(|message| decode(message?));
+        let caller = Arc::new(StreamCaller::new(credentials, caller, account, &head.headers)?);
+        let wants_leader = caller::wants_leader(&head.headers);
         let (node, shutdown) = (Arc::clone(&self.node), self.shutdown.clone());
         let ended = async move {
             let lost = async {
@@ -112,29 +137,22 @@ impl Lease for LeaseService {
             }
         };
         let node = Arc::clone(&self.node);
-        let renewed = requests
-            .into_inner()
-            .map(move |request| renew(Arc::clone(&node), Arc::clone(&caller), request));
+        let renewed = requests.map(move |request| renew(Arc::clone(&node), Arc::clone(&caller), request));
         // A client that keeps many leases has several renewals in progress, which share log entries.
         let renewed = Box::pin(renewed.buffered(LEASE_RENEWALS_PER_STREAM));
         let renewals = Renewals { renewed, ended: Box::pin(ended) };
-        let answers = stream::unfold(Some(renewals), |renewals| async {
-            let mut renewals = renewals?;
-            let answer = renewals.next().await?;
-            // As in etcd, the stream ends after an error.
-            let rest = answer.is_ok().then_some(renewals);
-            Some((answer, rest))
-        });
-        Ok(Response::new(Box::pin(answers)))
+        // As in etcd, the stream ends after an error.
+        Ok(many_messages::respond(stream::unfold(renewals, |mut renewals| async {
+            Some((renewals.next().await?, renewals))
+        })))
     }
 
-    async fn lease_time_to_live(
+    async fn time_to_live(
         &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let caller = caller::of(&request)?;
-        let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let found = self.node.leases().time_to_live(&caller, LeaseId(id), keys).await;
+        caller: &Caller,
+        pb::LeaseTimeToLiveRequest { id, keys }: pb::LeaseTimeToLiveRequest,
+    ) -> Counted<pb::LeaseTimeToLiveResponse> {
+        let found = self.node.leases().time_to_live(caller, LeaseId(id), keys).await;
         let (found, share) = found.map_err(status::status)?;
         let header = header(self.node.header(), self.node.revision());
         let response = match found {
@@ -148,20 +166,14 @@ impl Lease for LeaseService {
             // As in etcd, an unknown lease is not an error.
             None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() },
         };
-        let mut response = Response::new(response);
-        response.extensions_mut().insert(Arc::new(share));
-        Ok(response)
+        Ok((response.into(), share))
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let leases =
-            self.node.leases().list(&caller::of(&request)?).await.map_err(status::status)?;
+    async fn list(&self, caller: &Caller) -> Result<pb::LeaseLeasesResponse, Status> {
+        let leases = self.node.leases().list(caller).await.map_err(status::status)?;
         let header = header(self.node.header(), self.node.revision());
         let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
-        Ok(Response::new(pb::LeaseLeasesResponse { header, leases }))
+        Ok(pb::LeaseLeasesResponse { header, leases })
     }
 }
 

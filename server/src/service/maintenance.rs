@@ -1,27 +1,27 @@
 //! The Maintenance service: status, alarms, snapshots, and the hashes of the whole state and of the key history.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::Stream;
+use axum::response::Response;
 use kvd_core::command::{AlarmChange, AlarmKind, Command};
 use kvd_core::ids::{MemberId, Revision};
 use kvd_core::outcome::Response as Answer;
 use kvd_core::query::{self, HistoryHash};
 use kvd_member::Caller;
+use kvd_member::budget::Share;
 use kvd_member::node::Node;
 use kvd_member::request::{Consistency, ReclaimError};
 use kvd_proto::etcdserverpb as pb;
-use kvd_proto::etcdserverpb::maintenance_server::Maintenance;
+use tonic::Status;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Response, Status};
 
 use super::backup;
 use super::convert::header;
 use super::convert::maintenance::{self as convert, AlarmAsked};
 use super::downgrade;
 use super::write::write;
-use crate::grpc::{caller, status};
+use crate::grpc::one_request::OneRequest;
+use crate::grpc::{many_messages, status};
 
 /// Serves Maintenance.
 pub(crate) struct MaintenanceService {
@@ -37,6 +37,39 @@ impl MaintenanceService {
         Self { node }
     }
 
+    /// Answers a call of one of its methods.
+    pub(super) async fn answer(&self, request: OneRequest<'_>) -> Result<Response, Status> {
+        let caller = &request.caller;
+        match request.name() {
+            "Alarm" => request.respond(self.alarm(caller, request.decode()?).await?),
+            "Status" => {
+                let pb::StatusRequest {} = request.decode()?;
+                request.respond_with((self.status().await, Share::default()))
+            }
+            "Defragment" => {
+                let pb::DefragmentRequest {} = request.decode()?;
+                request.respond(self.defragment(caller).await?)
+            }
+            "Hash" => {
+                let pb::HashRequest {} = request.decode()?;
+                let (hash, revision) = self.node.state_hash();
+                let header = header(self.node.header(), revision);
+                request.respond(pb::HashResponse { header, hash: hash.folded() })
+            }
+            "HashKV" => request.respond(self.hash_kv(caller, request.decode()?).await?),
+            "Snapshot" => {
+                let pb::SnapshotRequest {} = request.decode()?;
+                let parts = self.node.maintenance().backup(caller).map_err(status::status)?;
+                Ok(many_messages::respond(backup::messages(parts)))
+            }
+            "MoveLeader" => request.respond(self.move_leader(caller, request.decode()?).await?),
+            "Downgrade" => {
+                request.respond(downgrade::answer(&self.node, caller, request.decode()?).await?)
+            }
+            _ => Err(request.unknown()),
+        }
+    }
+
     async fn change_alarm(
         &self,
         caller: &Caller,
@@ -48,58 +81,49 @@ impl MaintenanceService {
             _ => Err(status::wrong_answer()),
         }
     }
-}
 
-#[tonic::async_trait]
-impl Maintenance for MaintenanceService {
     async fn alarm(
         &self,
-        request: Request<pb::AlarmRequest>,
-    ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let caller = caller::of(&request)?;
-        let asked = convert::alarm_asked(request.into_inner())
+        caller: &Caller,
+        request: pb::AlarmRequest,
+    ) -> Result<pb::AlarmResponse, Status> {
+        let asked = convert::alarm_asked(request)
             .ok_or_else(|| Status::invalid_argument("no such alarm action or type"))?;
         let (alarms, revision) = match asked {
             // As in etcd, these are the alarms of all members, even if the request names one.
             AlarmAsked::List(kind) => {
                 let read = self.node.reader().read(
-                    &caller,
+                    caller,
                     Consistency::Linearizable,
                     query::Alarms(kind),
                 );
                 read.await.map_err(status::status)?
             }
             AlarmAsked::Change(raise, member, kind) => {
-                self.change_alarm(&caller, AlarmChange { raise, member, kind }).await?
+                self.change_alarm(caller, AlarmChange { raise, member, kind }).await?
             }
             AlarmAsked::Nothing => (Vec::new(), self.node.revision()),
         };
         let header = header(self.node.header(), revision);
         let alarms = alarms.into_iter().map(|(member, kind)| convert::alarm(member, kind));
-        Ok(Response::new(pb::AlarmResponse { header, alarms: alarms.collect() }))
+        Ok(pb::AlarmResponse { header, alarms: alarms.collect() })
     }
 
-    async fn status(
-        &self,
-        _request: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(&self) -> tonic::Response<pb::StatusResponse> {
         let status = self.node.measured_status().await;
-        let mut response = Response::new(convert::status_response(&status));
+        let mut response = tonic::Response::new(convert::status_response(&status));
         if let Some(topology) = status.topology {
             // etcd's message has no field for it.
             let name = MetadataValue::from_static(topology.name());
             response.metadata_mut().insert("kvd-topology", name);
         }
-        Ok(response)
+        response
     }
 
-    async fn defragment(
-        &self,
-        request: Request<pb::DefragmentRequest>,
-    ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        match self.node.maintenance().defragment(&caller::of(&request)?).await {
+    async fn defragment(&self, caller: &Caller) -> Result<pb::DefragmentResponse, Status> {
+        match self.node.maintenance().defragment(caller).await {
             // As in etcd, the answer has no header.
-            Ok(()) => Ok(Response::new(pb::DefragmentResponse { header: None })),
+            Ok(()) => Ok(pb::DefragmentResponse { header: None }),
             // A client would repeat the whole copy until its deadline, with the same end.
             Err(reason @ ReclaimError::Unlinked(_)) => {
                 Err(Status::failed_precondition(format!("kvd: {reason}")))
@@ -108,58 +132,30 @@ impl Maintenance for MaintenanceService {
         }
     }
 
-    async fn hash(
-        &self,
-        _request: Request<pb::HashRequest>,
-    ) -> Result<Response<pb::HashResponse>, Status> {
-        let (hash, revision) = self.node.state_hash();
-        let header = header(self.node.header(), revision);
-        Ok(Response::new(pb::HashResponse { header, hash: hash.folded() }))
-    }
-
     async fn hash_kv(
         &self,
-        request: Request<pb::HashKvRequest>,
-    ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let caller = caller::of(&request)?;
-        let query = HistoryHash(request.into_inner().revision);
-        let read = self.node.reader().read(&caller, Consistency::Serializable, query);
+        caller: &Caller,
+        request: pb::HashKvRequest,
+    ) -> Result<pb::HashKvResponse, Status> {
+        let query = HistoryHash(request.revision);
+        let read = self.node.reader().read(caller, Consistency::Serializable, query);
         let (hash, revision) = read.await.map_err(status::status)?;
         let header = header(self.node.header(), revision);
-        Ok(Response::new(pb::HashKvResponse { header, ..convert::hash_kv_response(&hash) }))
-    }
-
-    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
-
-    async fn snapshot(
-        &self,
-        request: Request<pb::SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let parts = self.node.maintenance().backup(&caller::of(&request)?);
-        Ok(Response::new(Box::pin(backup::messages(parts.map_err(status::status)?))))
+        Ok(pb::HashKvResponse { header, ..convert::hash_kv_response(&hash) })
     }
 
     async fn move_leader(
         &self,
-        request: Request<pb::MoveLeaderRequest>,
-    ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let caller = caller::of(&request)?;
-        let target = MemberId(request.into_inner().target_id);
-        match self.node.members().move_leader(&caller, target).await {
+        caller: &Caller,
+        request: pb::MoveLeaderRequest,
+    ) -> Result<pb::MoveLeaderResponse, Status> {
+        match self.node.members().move_leader(caller, MemberId(request.target_id)).await {
             // As in etcd, the answer has no header.
-            Ok(true) => Ok(Response::new(pb::MoveLeaderResponse { header: None })),
+            Ok(true) => Ok(pb::MoveLeaderResponse { header: None }),
             Ok(false) => {
                 Err(Status::unknown("etcdserver: request timed out, leader transfer took too long"))
             }
             Err(refused) => Err(Status::failed_precondition(format!("etcdserver: {refused}"))),
         }
-    }
-
-    async fn downgrade(
-        &self,
-        request: Request<pb::DowngradeRequest>,
-    ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let caller = caller::of(&request)?;
-        downgrade::answer(&self.node, &caller, request.into_inner()).await.map(Response::new)
     }
 }

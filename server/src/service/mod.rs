@@ -31,24 +31,13 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::response::Response;
+use futures_util::FutureExt as _;
 use kvd_member::node::Node;
 use kvd_net::listen::Services;
 use kvd_net::request::is_grpc;
 use kvd_net::shutdown::Shutdown;
-use kvd_proto::etcdserverpb::auth_server::AuthServer;
-use kvd_proto::etcdserverpb::cluster_server::ClusterServer;
-use kvd_proto::etcdserverpb::lease_server::LeaseServer;
-use kvd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use kvd_proto::health::health_server::HealthServer;
-use kvd_proto::insight::insight_server::InsightServer;
-use kvd_proto::members::members_server::MembersServer;
-use kvd_proto::quota::quotas_server::QuotasServer;
-use kvd_proto::session::sessions_server::SessionsServer;
-use kvd_proto::v3electionpb::election_server::ElectionServer;
-use kvd_proto::v3lockpb::lock_server::LockServer;
 use kvd_telemetry::metrics::Metrics;
 use tonic::Status;
-use tonic::service::Routes;
 
 use self::auth::AuthService;
 use self::cluster::ClusterService;
@@ -62,12 +51,12 @@ use self::maintenance::MaintenanceService;
 use self::members::MembersService;
 use self::quota::QuotasService;
 use self::recipe::Recipes;
-use self::sessions::SessionsService;
 use self::watch::WatchService;
 use crate::credentials::Credentials;
 use crate::grpc::call::Call;
 use crate::grpc::interceptor::Interceptor;
-use crate::grpc::{generated, methods};
+use crate::grpc::methods;
+use crate::grpc::one_request::OneRequest;
 use crate::times::Times;
 
 /// Changes the seed for locks and elections, so that they draw other lease ids than the Lease service.
@@ -84,37 +73,26 @@ pub fn services(
     seed: u64,
     plain: impl FnOnce(Router) -> Router,
 ) -> Services {
-    let insight = InsightService::new(Arc::clone(&node), Arc::clone(&metrics), Arc::clone(&times));
-    let interceptor = Interceptor::new(Arc::clone(&node), metrics, Arc::clone(&credentials));
     let shutdown = until_end_of_service(&node, shutdown);
-    let kv = KvService::new(Arc::clone(&node));
-    let lease = LeaseServer::new(LeaseService::new(Arc::clone(&node), seed, shutdown.clone()));
-    let cluster = ClusterServer::new(ClusterService::new(Arc::clone(&node)));
-    let auth = AuthServer::new(AuthService::new(Arc::clone(&node), Arc::clone(&credentials)));
-    let maintenance = MaintenanceServer::new(MaintenanceService::new(Arc::clone(&node)));
-    let watch = WatchService::new(Arc::clone(&node), Arc::clone(&credentials), shutdown.clone());
-    let recipes = Recipes::new(Arc::clone(&node), seed ^ RECIPES, shutdown.clone());
-    let lock = LockServer::new(LockService::new(recipes.clone()));
-    let election = ElectionServer::new(ElectionService::new(recipes));
-    let sessions = SessionsServer::new(SessionsService::new(Arc::clone(&node)));
-    let members = MembersServer::new(MembersService::new(Arc::clone(&node), times));
-    let quotas = QuotasServer::new(QuotasService::new(Arc::clone(&node)));
-    let health = HealthServer::new(HealthService::new(Arc::clone(&node), shutdown));
-    // These services get only messages whose size was checked, so tonic must not refuse any with a text of its own.
-    let generated = Routes::default()
-        .add_service(lease.max_decoding_message_size(usize::MAX))
-        .add_service(auth.max_decoding_message_size(usize::MAX))
-        .add_service(cluster.max_decoding_message_size(usize::MAX))
-        .add_service(maintenance.max_decoding_message_size(usize::MAX))
-        .add_service(lock.max_decoding_message_size(usize::MAX))
-        .add_service(election.max_decoding_message_size(usize::MAX))
-        .add_service(sessions.max_decoding_message_size(usize::MAX))
-        .add_service(members.max_decoding_message_size(usize::MAX))
-        .add_service(quotas.max_decoding_message_size(usize::MAX))
-        .add_service(InsightServer::new(insight).max_decoding_message_size(usize::MAX))
-        .add_service(health.max_decoding_message_size(usize::MAX))
-        .into_axum_router();
-    let api = Arc::new(Api { node, credentials, interceptor, kv, watch, generated });
+    let shared = || Arc::clone(&node);
+    let recipes = Recipes::new(shared(), seed ^ RECIPES, shutdown.clone());
+    let api = Arc::new(Api {
+        insight: InsightService::new(shared(), Arc::clone(&metrics), Arc::clone(&times)),
+        interceptor: Interceptor::new(shared(), metrics, Arc::clone(&credentials)),
+        kv: KvService::new(shared()),
+        watch: WatchService::new(shared(), Arc::clone(&credentials), shutdown.clone()),
+        lease: LeaseService::new(shared(), seed, shutdown.clone()),
+        cluster: ClusterService::new(shared()),
+        maintenance: MaintenanceService::new(shared()),
+        auth: AuthService::new(shared(), Arc::clone(&credentials)),
+        lock: LockService::new(recipes.clone()),
+        election: ElectionService::new(recipes),
+        members: MembersService::new(shared(), times),
+        quotas: QuotasService::new(shared()),
+        health: HealthService::new(shared(), shutdown),
+        credentials,
+        node,
+    });
     api.before(plain(api.before(Router::new()).into()))
 }
 
@@ -125,8 +103,16 @@ struct Api {
     interceptor: Interceptor,
     kv: KvService,
     watch: WatchService,
-    /// All other services.
-    generated: Router,
+    lease: LeaseService,
+    cluster: ClusterService,
+    maintenance: MaintenanceService,
+    auth: AuthService,
+    lock: LockService,
+    election: ElectionService,
+    members: MembersService,
+    quotas: QuotasService,
+    insight: InsightService,
+    health: HealthService,
 }
 
 impl Api {
@@ -145,16 +131,32 @@ impl Api {
         })
     }
 
-    async fn serve(&self, mut call: Call) -> Result<Response, Status> {
-        match call.method.id.service {
-            methods::KV => self.kv.answer(call).await,
-            methods::WATCH => self.watch.answer(call),
-            _ => {
-                call.head.extensions.insert(Arc::clone(&self.credentials));
-                // Boxed, so that the future of each call of KV stays small.
-                Box::pin(generated::answer(&self.generated, self.node.budgets(), call)).await
-            }
+    async fn serve(&self, call: Call) -> Result<Response, Status> {
+        let service = call.method.id.service;
+        if call.method.has_many_requests() {
+            return match service {
+                methods::WATCH => self.watch.answer(call),
+                _ => self.lease.keep_alive(call, Arc::clone(&self.credentials)),
+            };
         }
+        let request = OneRequest::read(call, self.node.budgets()).await?;
+        // The others are boxed, so that the future of each call of KV stays small.
+        let answer = match service {
+            methods::KV => return self.kv.answer(request).await,
+            methods::LEASE => self.lease.answer(request).boxed(),
+            methods::CLUSTER => self.cluster.answer(request).boxed(),
+            methods::MAINTENANCE => self.maintenance.answer(request).boxed(),
+            methods::AUTH => self.auth.answer(request).boxed(),
+            methods::LOCK => self.lock.answer(request).boxed(),
+            methods::ELECTION => self.election.answer(request).boxed(),
+            methods::SESSIONS => sessions::open(&self.node, request).boxed(),
+            methods::MEMBERS => self.members.answer(request).boxed(),
+            methods::QUOTAS => self.quotas.answer(request).boxed(),
+            methods::INSIGHT => self.insight.answer(request).boxed(),
+            methods::HEALTH => return self.health.answer(&request),
+            _ => return Err(request.unknown()),
+        };
+        answer.await
     }
 }
 

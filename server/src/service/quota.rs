@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
+use axum::response::Response;
 use kvd_core::command::{Command, Limits, QuotaChange, Scope, UNLIMITED};
 use kvd_core::query::QuotaList;
 use kvd_core::quota::Quota;
 use kvd_member::Caller;
 use kvd_member::node::Node;
 use kvd_member::request::Consistency;
-use kvd_proto::etcdserverpb::ResponseHeader;
 use kvd_proto::quota as pb;
-use kvd_proto::quota::quotas_server::Quotas;
 use kvd_proto::quota::scope::Of;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::convert::header;
-use super::write::write;
-use crate::grpc::{caller, request_id, status};
+use super::write::write_and_respond;
+use crate::grpc::one_request::OneRequest;
+use crate::grpc::status;
 
 /// Serves Quotas.
 pub(crate) struct QuotasService {
@@ -29,52 +29,34 @@ impl QuotasService {
         Self { node }
     }
 
-    /// Changes a quota, and answers with what `answer` makes of the header.
-    async fn change<T>(
-        &self,
-        caller: &Caller,
-        change: QuotaChange,
-        answer: fn(Option<ResponseHeader>) -> T,
-    ) -> Result<Response<T>, Status> {
-        let (applied, _share) = write(&self.node, caller, 0, Ok(Command::Quota(change))).await?;
-        let header = header(self.node.header(), applied.revision);
-        Ok(request_id::answer(answer(header), applied.repeated))
-    }
-}
-
-#[tonic::async_trait]
-impl Quotas for QuotasService {
-    async fn quota_set(
-        &self,
-        request: Request<pb::QuotaSetRequest>,
-    ) -> Result<Response<pb::QuotaSetReply>, Status> {
-        let (caller, request) = (caller::of_write(&request)?, request.into_inner());
-        let pb::Limits { bytes, keys, rate } = request.limits.unwrap_or_default();
-        let change = QuotaChange::Set(scope(request.scope)?, Limits { bytes, keys, rate });
-        self.change(&caller, change, |header| pb::QuotaSetReply { header }).await
+    /// Answers a call of one of its methods.
+    pub(super) async fn answer(&self, request: OneRequest<'_>) -> Result<Response, Status> {
+        let change = match request.name() {
+            "QuotaSet" => {
+                let set: pb::QuotaSetRequest = request.decode()?;
+                let pb::Limits { bytes, keys, rate } = set.limits.unwrap_or_default();
+                QuotaChange::Set(scope(set.scope)?, Limits { bytes, keys, rate })
+            }
+            "QuotaRemove" => {
+                QuotaChange::Remove(scope(request.decode::<pb::QuotaRemoveRequest>()?.scope)?)
+            }
+            "QuotaList" => {
+                let pb::QuotaListRequest {} = request.decode()?;
+                return request.respond(self.list(&request.caller).await?);
+            }
+            _ => return Err(request.unknown()),
+        };
+        write_and_respond(&self.node, request, Command::Quota(change)).await
     }
 
-    async fn quota_remove(
-        &self,
-        request: Request<pb::QuotaRemoveRequest>,
-    ) -> Result<Response<pb::QuotaRemoveReply>, Status> {
-        let caller = caller::of_write(&request)?;
-        let change = QuotaChange::Remove(scope(request.into_inner().scope)?);
-        self.change(&caller, change, |header| pb::QuotaRemoveReply { header }).await
-    }
-
-    async fn quota_list(
-        &self,
-        request: Request<pb::QuotaListRequest>,
-    ) -> Result<Response<pb::QuotaListReply>, Status> {
-        let caller = caller::of(&request)?;
-        let read = self.node.reader().read(&caller, Consistency::Linearizable, QuotaList).await;
+    async fn list(&self, caller: &Caller) -> Result<pb::QuotaListReply, Status> {
+        let read = self.node.reader().read(caller, Consistency::Linearizable, QuotaList).await;
         let ((quotas, compacted), revision) = read.map_err(status::status)?;
-        Ok(Response::new(pb::QuotaListReply {
+        Ok(pb::QuotaListReply {
             header: header(self.node.header(), revision),
             quotas: quotas.into_iter().map(message).collect(),
             compact_revision: compacted.map_or(0, |revision| revision.0),
-        }))
+        })
     }
 }
 

@@ -8,25 +8,25 @@ mod own;
 
 use std::sync::Arc;
 
+use axum::response::Response;
 use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
 use kvd_member::inquiry::Respondent;
 use kvd_member::node::Node;
 use kvd_proto::etcdserverpb::Member;
 use kvd_proto::insight as pb;
-use kvd_proto::insight::insight_server::Insight;
 use kvd_proto::peer::AccountsRequest;
 use kvd_telemetry::accounts::wall_clock_ms;
 use kvd_telemetry::metrics::Metrics;
 use tokio::sync::Semaphore;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use self::browse::Browser;
 use self::load::Part;
 use self::own::Own;
 use super::convert::cluster::members;
 use super::entrance::Entrance;
-use crate::grpc::caller;
+use crate::grpc::one_request::OneRequest;
 use crate::times::Times;
 
 /// The default and the most seconds of a Load request.
@@ -64,6 +64,24 @@ impl InsightService {
         }
     }
 
+    /// Answers a call of one of its methods.
+    pub(super) async fn answer(&self, request: OneRequest<'_>) -> Result<Response, Status> {
+        let (browser, caller) = (&self.browser, &request.caller);
+        match request.name() {
+            "Load" => request.respond(self.load(request.decode()?).await?),
+            "Survey" => {
+                let pb::SurveyRequest {} = request.decode()?;
+                request.respond(self.survey(request.head.extensions.get()).await)
+            }
+            "About" => request.respond(browser.about(caller, request.decode()?).await?),
+            "Sizes" => request.respond(browser.sizes(caller, request.decode()?).await?),
+            "Children" => request.respond(browser.children(caller, request.decode()?).await?),
+            "Changes" => request.respond(browser.changes(caller, request.decode()?).await?),
+            "Leases" => request.respond(browser.leases(caller, request.decode()?).await?),
+            _ => Err(request.unknown()),
+        }
+    }
+
     /// All members, ordered by name. This one is among them even before it has applied its own addition.
     fn members(&self) -> Vec<Member> {
         let (mut members, own) = (members(&self.node.inquiries().members()), self.own_id());
@@ -77,15 +95,9 @@ impl InsightService {
     fn own_id(&self) -> u64 {
         self.node.header().member_id.0
     }
-}
 
-#[tonic::async_trait]
-impl Insight for InsightService {
-    async fn load(
-        &self,
-        request: Request<pb::LoadRequest>,
-    ) -> Result<Response<pb::LoadReply>, Status> {
-        let pb::LoadRequest { seconds, limit } = request.into_inner();
+    async fn load(&self, request: pb::LoadRequest) -> Result<pb::LoadReply, Status> {
+        let pb::LoadRequest { seconds, limit } = request;
         let (asked, limit) =
             (AccountsRequest { seconds: within(seconds, SECONDS) }, within(limit, ROWS));
         let _turn = self.loads.acquire().await;
@@ -101,16 +113,13 @@ impl Insight for InsightService {
         });
         let parts = join_all(parts).await;
         let merge = move || load::merge(now_ms, limit as usize, parts);
-        self.own.aside(&self.merging, merge).await.map(Response::new)
+        self.own.aside(&self.merging, merge).await
     }
 
-    async fn survey(
-        &self,
-        request: Request<pb::SurveyRequest>,
-    ) -> Result<Response<pb::SurveyReply>, Status> {
+    async fn survey(&self, entrance: Option<&Entrance>) -> pb::SurveyReply {
         let _turn = self.surveys.acquire().await;
         let mut members = self.members();
-        if let Some(entrance) = request.extensions().get::<Entrance>() {
+        if let Some(entrance) = entrance {
             entrance.address(&mut members);
         }
         let surveyed = members.into_iter().map(async |member| {
@@ -125,42 +134,7 @@ impl Insight for InsightService {
             (survey, (wall_clock_ms(), reply.leaders))
         });
         let (members, memories): (_, Vec<_>) = join_all(surveyed).await.into_iter().unzip();
-        Ok(Response::new(pb::SurveyReply { members, leaderships: leaders::merge(&memories) }))
-    }
-
-    async fn about(
-        &self,
-        request: Request<pb::AboutRequest>,
-    ) -> Result<Response<pb::AboutReply>, Status> {
-        self.browser.about(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn sizes(
-        &self,
-        request: Request<pb::SizesRequest>,
-    ) -> Result<Response<pb::SizesReply>, Status> {
-        self.browser.sizes(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn children(
-        &self,
-        request: Request<pb::ChildrenRequest>,
-    ) -> Result<Response<pb::ChildrenReply>, Status> {
-        self.browser.children(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn changes(
-        &self,
-        request: Request<pb::ChangesRequest>,
-    ) -> Result<Response<pb::ChangesReply>, Status> {
-        self.browser.changes(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn leases(
-        &self,
-        request: Request<pb::LeasesRequest>,
-    ) -> Result<Response<pb::LeasesReply>, Status> {
-        self.browser.leases(&caller::of(&request)?, request.into_inner()).await.map(Response::new)
+        pb::SurveyReply { members, leaderships: leaders::merge(&memories) }
     }
 }
 

@@ -25,13 +25,14 @@ use kvd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_proto::etcdserverpb::request_op::Request as Op;
 use kvd_proto::etcdserverpb::response_op::Response as OpAnswer;
 use kvd_proto::mvccpb::KeyValue;
-use tonic::{Code, Request, Status};
+use kvd_telemetry::accounts::tally;
+use tonic::{Code, Status};
 
 pub(crate) use self::queue::{Goal, QueuedKey};
 use super::kv::KvService;
 use super::lease::LeaseService;
-use crate::grpc::retained::Claim;
-use crate::grpc::{caller, status};
+use crate::grpc::one_request::OneRequest;
+use crate::grpc::status;
 
 /// Pause before a request that the cluster could not answer is retried.
 const RETRY: Duration = Duration::from_millis(50);
@@ -70,10 +71,6 @@ impl Recipes<()> {
 }
 
 impl Recipes {
-    fn request<T>(&self, message: T) -> Request<T> {
-        caller::request(&self.caller, message)
-    }
-
     /// Runs a transaction like a client.
     pub(super) async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         self.kv.txn(&self.caller, txn).await.map(|(answer, _share)| answer.into_inner())
@@ -182,9 +179,16 @@ impl Recipes {
 }
 
 /// Counts the memory of a call that will wait, and returns copies of its name and value. The originals would keep their
-/// whole message in memory.
-pub(super) fn retain(claim: &Claim, name: Bytes, value: Bytes) -> Result<(Bytes, Bytes), Status> {
+/// whole message in memory, and its share of the budget.
+pub(super) fn retain(
+    request: &mut OneRequest<'_>,
+    name: Bytes,
+    value: Bytes,
+) -> Result<(Bytes, Bytes), Status> {
+    tally::about(&prefix(&name));
+    let claim = request.claim.as_ref().expect("a call that waits is a lasting one");
     claim.keep(NAME_COPIES * name.len() + value.len())?;
+    request.release();
     Ok((Bytes::copy_from_slice(&name), Bytes::copy_from_slice(&value)))
 }
 

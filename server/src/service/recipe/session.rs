@@ -7,7 +7,6 @@ use kvd_core::auth::Need;
 use kvd_core::ids::LeaseId;
 use kvd_core::range::KeyRange;
 use kvd_proto::etcdserverpb as pb;
-use kvd_proto::etcdserverpb::lease_server::Lease as _;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
@@ -49,7 +48,7 @@ impl Recipes {
             self.node.door().permit(&self.caller, own).map_err(status::status)?;
         }
         let grant = pb::LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 };
-        let lease = self.lease.lease_grant(self.request(grant)).await?.into_inner().id;
+        let lease = self.lease.grant(&self.caller, grant).await?.0.into_inner().id;
         let (node, caller) = (std::sync::Arc::clone(&self.node), self.caller.clone());
         let task = tokio::spawn(async move {
             loop {
