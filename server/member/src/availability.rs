@@ -4,7 +4,7 @@
 //! have taken it for lost, and made a new cluster from another member with `--force-new-cluster`. So such a member
 //! answers no client until it has asked the others.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvd_net::shutdown::Shutdown;
@@ -132,25 +132,32 @@ impl Availability {
 
     /// Returns once this member is sure that it still belongs to its cluster: at once, unless the process was frozen.
     pub(crate) async fn belongs(&self) -> Result<(), Unavailable> {
-        tokio::select! {
-            biased;
-            () = self.presence.certain() => Ok(()),
-            () = self.removed() => Err(Unavailable::Stopped),
-        }
+        self.presence.certain().await
     }
+}
+
+/// Whether a process that ran at these two times, and not between them, was frozen.
+pub(crate) fn is_pause(from: u64, until: u64) -> bool {
+    u128::from(until.saturating_sub(from)) > STANDSTILL.as_millis()
 }
 
 /// Records when this process last ran.
 pub(crate) struct Presence {
     since: Instant,
-    /// Milliseconds after `since`; `u64::MAX` once the member stops, because then the time is no longer recorded.
+    /// Milliseconds after `since`; `u64::MAX` once the member stops without a doubt.
     ran_at: AtomicU64,
-    returned: Notify,
+    has_ended: AtomicBool,
+    changed: Notify,
 }
 
 impl Presence {
     fn new() -> Self {
-        Self { since: Instant::now(), ran_at: AtomicU64::new(0), returned: Notify::new() }
+        Self {
+            since: Instant::now(),
+            ran_at: AtomicU64::new(0),
+            has_ended: AtomicBool::new(false),
+            changed: Notify::new(),
+        }
     }
 
     pub(crate) fn now(&self) -> u64 {
@@ -159,25 +166,38 @@ impl Presence {
 
     /// Whether the process has run without a long pause.
     pub(crate) fn is_certain(&self) -> bool {
-        let absent = self.now().saturating_sub(self.ran_at.load(Ordering::Relaxed));
-        u128::from(absent) <= STANDSTILL.as_millis()
+        !is_pause(self.ran_at.load(Ordering::Relaxed), self.now())
     }
 
     /// Records that the member belonged to its cluster at this time.
     pub(crate) fn confirm(&self, at: u64) {
         self.ran_at.store(at, Ordering::Relaxed);
-        self.returned.notify_waiters();
+        self.changed.notify_waiters();
+    }
+
+    /// The member stops, and no more times are recorded. Its last requests must not take that for a pause. But a doubt
+    /// stays: a member that thaws and learns of its removal stops for that very reason.
+    pub(crate) fn end(&self) {
+        if self.is_certain() {
+            self.ran_at.store(u64::MAX, Ordering::Relaxed);
+        }
+        self.has_ended.store(true, Ordering::Release);
+        self.changed.notify_waiters();
     }
 
     /// Returns at once, unless the process was frozen. Then it returns once this member knows that it still belongs to
-    /// its cluster.
-    async fn certain(&self) {
+    /// its cluster, or stops.
+    async fn certain(&self) -> Result<(), Unavailable> {
         while !self.is_certain() {
-            let returned = self.returned.notified();
+            let changed = self.changed.notified();
+            if self.has_ended.load(Ordering::Acquire) {
+                return Err(Unavailable::Stopped);
+            }
             if !self.is_certain() {
-                returned.await;
+                changed.await;
             }
         }
+        Ok(())
     }
 }
 
@@ -188,15 +208,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn after_a_standstill_clients_wait() {
         let presence = Presence::new();
-        presence.certain().await;
+        assert_eq!(presence.certain().await, Ok(()));
         tokio::time::advance(STANDSTILL).await;
-        presence.certain().await;
+        assert_eq!(presence.certain().await, Ok(()));
         tokio::time::advance(PULSE).await;
         let waited = tokio::time::timeout(PULSE, presence.certain()).await;
         assert!(waited.is_err(), "the other members were not asked yet");
-        let (_, ()) = tokio::join!(presence.certain(), async { presence.confirm(presence.now()) });
-        presence.confirm(u64::MAX);
+        let confirm = async { presence.confirm(presence.now()) };
+        assert_eq!(tokio::join!(presence.certain(), confirm).0, Ok(()));
+        presence.end();
         tokio::time::advance(10 * STANDSTILL).await;
-        presence.certain().await;
+        assert_eq!(presence.certain().await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_stops_in_doubt_refuses_waiting_and_later_requests() {
+        let presence = Presence::new();
+        tokio::time::advance(STANDSTILL + PULSE).await;
+        let (waiting, ()) = tokio::join!(presence.certain(), async { presence.end() });
+        assert_eq!(waiting, Err(Unavailable::Stopped));
+        assert_eq!(presence.certain().await, Err(Unavailable::Stopped));
     }
 }

@@ -3,17 +3,19 @@
 //! ([`crate::peer::line`]).
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt as _;
+use futures_util::future::{Fuse, FusedFuture as _, join_all};
 use kvd_core::ids::MemberId;
 use kvd_core::mutants::{Mutant, active};
 use kvd_storage::datadir::{Marker, MarkerFiles};
 use tokio::time::{Instant, sleep};
 
 use super::supervisor::Done;
-use crate::availability::{Availability, PULSE, Presence};
+use crate::availability::{Availability, PULSE, Presence, is_pause};
 use crate::cluster::Cluster;
 use crate::handles::Handles;
 use crate::limits::GREETING;
@@ -97,30 +99,47 @@ impl Removal {
 pub(super) async fn keep_presence(cluster: Cluster, availability: Arc<Availability>) {
     let presence = availability.presence();
     let _recording = Recording(presence);
+    let mut asking = pin!(Fuse::terminated());
+    let mut ran_at = 0;
     loop {
-        sleep(PULSE).await;
-        // A removed member records no more times, and may wait long for its disk before it ends.
-        if !presence.is_certain() && !cluster.peers.is_removed() {
-            tracing::warn!(
-                "this process was paused; asking the other members whether this one was removed"
-            );
-            let members = cluster.view().membership().1.nodes.clone();
-            ask(&cluster, &members).await;
+        tokio::select! {
+            biased;
+            () = sleep(PULSE) => {}
+            () = &mut asking => {}
         }
-        if !cluster.peers.is_removed() {
-            presence.confirm(presence.now());
+        // A removed member records no more times, and may wait long for its disk before it ends.
+        if cluster.peers.is_removed() {
+            continue;
+        }
+        // The clock is read once: the process may be frozen between any two lines, and while it asks.
+        let now = presence.now();
+        if is_pause(std::mem::replace(&mut ran_at, now), now) {
+            asking.set(ask_after_pause(&cluster).fuse());
+        } else if asking.is_terminated() {
+            presence.confirm(now);
         }
     }
 }
 
-/// Ends with the task that records the time. Otherwise the last requests of a stopping member would take the missing
-/// records for a standstill, and wait.
+/// Ends with the task that records the time.
 struct Recording<'a>(&'a Presence);
 
 impl Drop for Recording<'_> {
     fn drop(&mut self) {
-        self.0.confirm(u64::MAX);
+        self.0.end();
     }
+}
+
+async fn ask_after_pause(cluster: &Cluster) {
+    tracing::warn!(
+        "this process was paused; asking the other members whether this one was removed"
+    );
+    let members = cluster.view().membership().1.nodes.clone();
+    // A member that restarted meanwhile would seem silent on a connection whose end this process has not read yet.
+    for member in members.keys() {
+        cluster.peers.drop_channels(*member);
+    }
+    ask(cluster, &members).await;
 }
 
 /// Asks the other members whether this one was removed; [`crate::peer::pool::Peers::is_removed`] has the answer.
