@@ -1,10 +1,7 @@
-//! The cluster as this member knows it: the leader, the members, and their versions.
+//! The cluster as this member knows it: the leader and the members.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
 use kvd_core::view::View;
 
@@ -12,9 +9,6 @@ use crate::apply::Published;
 use crate::handover::Handovers;
 use crate::peer::pool::Peers;
 use crate::raft::Raft;
-
-/// How long the other members have to tell their versions.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sources of knowledge about the cluster. It has no state of its own; clones share the sources.
 #[derive(Clone)]
@@ -53,31 +47,6 @@ impl Cluster {
     /// A member's name; empty until the member has published it.
     pub(crate) fn name_of(&self, member: MemberId) -> String {
         self.published.name_of(member)
-    }
-
-    /// Whether all members were last heard with at least this minor version of the protocol. A member that has never
-    /// started counts only if it was heard.
-    ///
-    /// A new kind of entry stays out of the log until then, because a member that cannot decode an entry stops.
-    pub(crate) fn members_know(&self, minor: u32) -> bool {
-        let view = self.view();
-        let members = &view.membership().1.nodes;
-        let knows = |id: &MemberId| match self.peers.version_of(*id) {
-            Some(heard) => heard >= minor,
-            None => *id == self.own_id() || !has_started(&view, *id),
-        };
-        // A member that joins does not know the others before it has their state.
-        members.contains_key(&self.own_id()) && members.keys().all(knows)
-    }
-
-    /// The minor versions of the other members; `None` for a member that does not answer.
-    pub(crate) async fn ask_versions(&self) -> BTreeMap<MemberId, Option<u32>> {
-        let mut others = self.view().membership().1.nodes.clone();
-        others.remove(&self.own_id());
-        let asked = others.iter().map(async |(id, urls)| {
-            (*id, self.peers.ask_version(*id, urls, VERSION_TIMEOUT).await.ok())
-        });
-        join_all(asked).await.into_iter().collect()
     }
 }
 

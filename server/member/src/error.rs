@@ -77,15 +77,6 @@ pub enum Unavailable {
     /// The client took nothing of its snapshot for long, and others wait.
     #[error("the snapshot was not read for a minute, and other clients wait")]
     BackupStalled,
-    /// A member is too old to know users and roles.
-    #[error("not capable")]
-    NotCapable,
-    /// A member is too old to know quotas.
-    #[error("a member does not support quotas")]
-    QuotasUnknown,
-    /// A member does not say whether it knows users and roles, or quotas.
-    #[error("a member does not answer")]
-    MemberSilent,
     /// This member's disk is too full for requests that grow the store.
     #[error("database space exceeded")]
     NoSpace,

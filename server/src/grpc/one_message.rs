@@ -166,7 +166,8 @@ mod tests {
     fn a_message_whose_length_does_not_fit_its_prefix_is_refused() {
         let kv =
             kvd_proto::mvccpb::KeyValue { value: vec![0; 1 << 20].into(), ..Default::default() };
-        let of = |keys| encode(&RangeResponse { kvs: vec![kv.clone(); keys], ..Default::default() });
+        let of =
+            |keys| encode(&RangeResponse { kvs: vec![kv.clone(); keys], ..Default::default() });
         assert!(of(1).is_some() && of(4096).is_none());
     }
 

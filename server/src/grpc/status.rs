@@ -258,15 +258,6 @@ fn unavailability(unavailable: Unavailable) -> (Code, Cow<'static, str>) {
             (Code::FailedPrecondition, "etcdserver: rpc not supported for learner")
         }
         Unavailable::NoSpace => NO_SPACE,
-        Unavailable::NotCapable => (Code::FailedPrecondition, "etcdserver: not capable"),
-        Unavailable::QuotasUnknown => (
-            Code::FailedPrecondition,
-            "kvd: a member runs a release without quotas: upgrade all members first; the log of this member names it",
-        ),
-        Unavailable::MemberSilent => (
-            Code::FailedPrecondition,
-            "kvd: the first user or quota can be added once all members answer: start those that are down, or remove them",
-        ),
         Unavailable::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
         Unavailable::Diverged => (Code::Unavailable, DIVERGED),
         // With the code Unavailable, etcd's clients would resume their watches forever without reporting an error.
@@ -328,8 +319,8 @@ mod tests {
     fn unavailables() -> impl Iterator<Item = Unavailable> {
         let every = every!(Unavailable:
             NoLeader, LeaderChanged, Timeout, TimeoutLeaderFail, TimeoutConnectionLost, TimeoutApplied,
-            DeadlineExceeded, TooManyRequests, Stopped, Diverged, Unhealthy, TooManyBackups, BackupTooSlow, BackupStalled, NoSpace, Learner, NotCapable,
-            QuotasUnknown, MemberSilent, Moved, Sick(Sickness::DiskStalled), NoStateYet,
+            DeadlineExceeded, TooManyRequests, Stopped, Diverged, Unhealthy, TooManyBackups, BackupTooSlow, BackupStalled, NoSpace, Learner,
+            Moved, Sick(Sickness::DiskStalled), NoStateYet,
         );
         every.into_iter()
     }

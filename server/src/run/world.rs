@@ -14,7 +14,7 @@ use kvd_core::members::Rules;
 use kvd_member::Dialer;
 use kvd_member::config::{MemberConfig, NodeLimits, World};
 use kvd_member::fatal::FatalSignal;
-use kvd_member::lifecycle::{Flags, Identified, InitialCluster, identify};
+use kvd_member::lifecycle::{Flags, Identified, InitialCluster, check_releases, identify};
 use kvd_member::limits::{
     CHECKPOINT_BYTES, COMPRESSION_POLL, STATE_COMPARE_INTERVAL, STATE_SAMPLE_ENTRIES,
 };
@@ -77,6 +77,10 @@ pub(super) async fn open_world(
     make_private(&config.data_dir)
         .with_context(|| format!("cannot create data directory {}", config.data_dir.display()))?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&config.data_dir));
+    let initial = InitialCluster::of(config.clone(), dialer.clone());
+    if let Some(owner) = DataDir::owner_before_upgrade(&*disk, &config.data_dir) {
+        check_releases(&initial, owner, meters.peers.clone()).await?;
+    }
     let mut data_dir = open_once_free(&disk, &config.data_dir).await?;
     if let Some(kept) = data_dir.set_foreign_database_aside()? {
         tracing::warn!(
@@ -86,7 +90,6 @@ pub(super) async fn open_world(
         );
     }
     let log = config.wal_dir.as_ref().map(std::path::absolute).transpose()?;
-    let initial = InitialCluster::of(config.clone(), dialer.clone());
     let incarnation = Incarnation(random_number()?.max(1));
     let identified = identify(
         Flags::of(config),

@@ -79,7 +79,7 @@ impl AuthService {
             "AuthEnable" => {
                 let pb::AuthEnableRequest {} = request.decode()?;
                 let secret = secret().map_err(|error| Status::internal(error.to_string()))?;
-                AuthChange::Enable { token_key: secret.to_vec().into() }
+                AuthChange::EnablePrivately { token_key: secret.to_vec().into() }
             }
             "AuthDisable" => {
                 let pb::AuthDisableRequest {} = request.decode()?;
@@ -110,7 +110,10 @@ impl AuthService {
             "RoleGrantPermission" => {
                 let pb::AuthRoleGrantPermissionRequest { name: role, perm } = request.decode()?;
                 let missing = || status::rejected(Rejection::Auth(AuthError::PermissionNotGiven));
-                AuthChange::RoleGrant { role, permission: perm.and_then(asked).ok_or_else(missing)? }
+                AuthChange::RoleGrant {
+                    role,
+                    permission: perm.and_then(asked).ok_or_else(missing)?,
+                }
             }
             "RoleRevokePermission" => {
                 let pb::AuthRoleRevokePermissionRequest { role, key, range_end } =

@@ -137,7 +137,8 @@ impl LeaseService {
             }
         };
         let node = Arc::clone(&self.node);
-        let renewed = requests.map(move |request| renew(Arc::clone(&node), Arc::clone(&caller), request));
+        let renewed =
+            requests.map(move |request| renew(Arc::clone(&node), Arc::clone(&caller), request));
         // A client that keeps many leases has several renewals in progress, which share log entries.
         let renewed = Box::pin(renewed.buffered(LEASE_RENEWALS_PER_STREAM));
         let renewals = Renewals { renewed, ended: Box::pin(ended) };

@@ -92,11 +92,8 @@ impl MaintenanceService {
         let (alarms, revision) = match asked {
             // As in etcd, these are the alarms of all members, even if the request names one.
             AlarmAsked::List(kind) => {
-                let read = self.node.reader().read(
-                    caller,
-                    Consistency::Linearizable,
-                    query::Alarms(kind),
-                );
+                let read =
+                    self.node.reader().read(caller, Consistency::Linearizable, query::Alarms(kind));
                 read.await.map_err(status::status)?
             }
             AlarmAsked::Change(raise, member, kind) => {

@@ -102,6 +102,13 @@ impl DataDir {
         Ok(dir)
     }
 
+    /// The owner of a directory that no release since 0.2.0 has opened: these all create `member/snap`. It changes
+    /// nothing, and leaves errors to [`Self::open`].
+    pub fn owner_before_upgrade(disk: &dyn Disk, root: &Path) -> Option<Identity> {
+        let text = read_text(disk, root, Path::new(FORMAT)).ok()??;
+        parse_format(&text).ok().map(|(owner, _)| owner).filter(|_| !snap::is_guarded(disk))
+    }
+
     /// Locks a data directory and reads its identity, if it has ever been used.
     pub fn open(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, DataDirError> {
         let at = |error: io::Error| io_error(root, error);

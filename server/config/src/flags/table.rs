@@ -359,7 +359,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "compress-values",
         Kind::Bool,
         "true",
-        "Compress values of 2 KiB or more, once all members support it. Earlier releases cannot open the data directory then.",
+        "Compress values of 2 KiB or more. Releases before 0.2.0 cannot open the data directory then.",
     ),
     served("max-learners", Kind::Int, "1", "Maximum number of learners."),
     served(

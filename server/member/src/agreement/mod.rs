@@ -42,7 +42,6 @@ pub(crate) async fn ask(
     let asked = members.iter().map(|(id, urls)| async move {
         let mut client = peers.client(*id, urls, Lane::Calls);
         let request = peers.request(*id, StateHashesRequest {});
-        // Any error counts as silence, also that of an older release that does not know this call.
         let reply = within(limit, client.state_hashes(request)).await.ok()?;
         Some((*id, told(reply)))
     });

@@ -19,7 +19,7 @@ use crate::limits::{LEADER_STALL_MIN, SLOW_SYNC_MIN, SLOWER_FACTOR};
 /// A member's report on itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fitness {
-    /// `None` if the member reports nothing, because it runs an earlier release.
+    /// `None` if the member responds to its leader, but no recent report of it has arrived.
     pub(crate) disk: Option<DiskHealth>,
     /// The part of the disk's stall that keeps it from voting and from taking entries.
     pub(crate) log_stalled: Duration,
@@ -157,7 +157,7 @@ impl Situation {
             (Reason::Diverged, its.is_fenced && !others.is_fenced),
             (Reason::DiskStalled, self.is_stalled(its, others)),
             (Reason::Unreachable, is_worse_connected && is_accused),
-            // A member that reports nothing may well fail to call the same members.
+            // A member without a report may well fail to call the same members.
             (Reason::CutOff, is_worse_connected && others.disk.is_some()),
             (Reason::DiskFull, is_fuller),
             (Reason::DiskSlow, is_slower(its, others)),

@@ -53,9 +53,8 @@ impl Signs {
         }
     }
 
-    /// Whether a member that sent this report could serve this member's clients. Older releases send none.
-    pub(crate) fn is_better(&self, other: Option<&HealthReport>) -> bool {
-        let Some(report) = other else { return true };
+    /// Whether a member that sent this report could serve this member's clients.
+    pub(crate) fn is_better(&self, report: &HealthReport) -> bool {
         let disk = DiskHealth::from(report);
         let wait_max = match self.disk_fault() {
             Some(Sickness::DiskFull) => self.stall_limit,
@@ -219,8 +218,7 @@ mod tests {
             (behind(1000, waits(0, 200)), report(waits(0, 50)), true),
             (behind(1000, waits(0, 200)), report(waits(0, 120)), false),
         ] {
-            assert_eq!(own.is_better(Some(&other)), is_better, "{own:?}, {other:?}");
+            assert_eq!(own.is_better(&other), is_better, "{own:?}, {other:?}");
         }
-        assert!(stalled(500).is_better(None), "an older release that answers");
     }
 }

@@ -11,7 +11,7 @@ use kvd_storage::log::LogError;
 use thiserror::Error;
 
 use crate::node::AssemblyError;
-use crate::peer::identity::PROTOCOL;
+use crate::peer::identity::{OUTDATED, PROTOCOL};
 use crate::peer::line::PERMANENTLY_REMOVED;
 use crate::raft::UnreadableLog;
 
@@ -97,6 +97,9 @@ pub enum Refusal {
         /// Its major version of the protocol.
         major: u32,
     },
+    /// Without these members, which run a release before the previous one, there is no quorum.
+    #[error("the other members ({}) run {OUTDATED}", listed(.0))]
+    Outdated(Vec<MemberId>),
     /// The log is empty, but the others know this member by another data directory.
     #[error(
         "member {0} has already been bootstrapped, but its log is empty: restore the data directory, or remove the \
@@ -113,7 +116,7 @@ pub enum Refusal {
     #[error(
         "--force-new-cluster is for a cluster that lost its quorum, but {} still run: start without it, or stop them \
          for good first",
-        .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
+        listed(.0)
     )]
     QuorumRuns(Vec<MemberId>),
     /// The marker AWAITED cannot be read, so the member does not know when it may vote.
@@ -130,6 +133,10 @@ pub enum Refusal {
         /// Its peer URLs.
         urls: String,
     },
+}
+
+fn listed(members: &[MemberId]) -> String {
+    members.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
 /// Why the flags of a member without data give it no place in a cluster.

@@ -10,7 +10,7 @@ use kvd_proto::peer::HelloReply;
 use kvd_storage::datadir::{Identity, Markers};
 use kvd_storage::log::Vote;
 
-use super::error::{Loss, Misfit};
+use super::error::{Loss, Misfit, Refusal};
 
 /// Members with their peer URLs.
 pub(super) type Members = BTreeMap<MemberId, Vec<String>>;
@@ -76,6 +76,8 @@ pub(super) struct Facts {
     pub(super) survivors: Option<Survivors>,
     /// The responses of all members to one that starts again.
     pub(super) roll_call: Option<RollCall>,
+    /// The members that have responded with a release before the previous one, to any of these questions.
+    pub(super) outdated: Outdated,
 }
 
 impl Facts {
@@ -193,4 +195,20 @@ pub(super) struct RollCall {
     pub(super) acknowledged: LogId,
     /// The newest entry that this member has.
     pub(super) last: LogId,
+}
+
+/// The other members that run a release before the previous one.
+#[derive(Debug, Default)]
+pub(super) struct Outdated {
+    pub(super) found: Vec<MemberId>,
+    /// The number of all members.
+    pub(super) among: usize,
+}
+
+impl Outdated {
+    /// Refuses the start if the other members are no quorum. One forgotten member must not keep the rest from starting.
+    pub(super) fn refusal(&self) -> Option<Refusal> {
+        let is_short = !self.found.is_empty() && 2 * self.found.len() >= self.among;
+        is_short.then(|| Refusal::Outdated(self.found.clone()))
+    }
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::codec::Format;
-use kvd_core::ids::{Index, LogId, MemberId};
+use kvd_core::ids::{LogId, MemberId};
+use kvd_core::state::State;
 use kvd_storage::datadir::{DataDir, FoundLog};
 use kvd_storage::log::{LogError, OnDurable, RaftLog, StoredVote};
 use tokio::sync::oneshot;
@@ -42,20 +42,19 @@ pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Los
         probe::start(&world.disk, &world.wal, health, &world.shutdown)
             .map_err(StartError::Thread)?;
     }
-    keep_format(world, &log)?;
     Ok(Ok(log))
 }
 
 /// Keeps the data directory's format as new as the entries in its log, and no newer, so that an older release can take
 /// over for as long as it can read them. A checkpoint waits for the log, so this covers its rows too.
-fn keep_format(world: &World, log: &RaftLog) -> Result<(), StartError> {
+pub(super) fn keep_format(world: &World, log: &RaftLog, state: &State) -> Result<(), StartError> {
     let stores = Arc::clone(&world.stores);
     if stores.format() == Format::NEWEST {
         return Ok(());
     }
-    // Release a91b04f stored users under the first format.
-    let applied = stores.live().meta()?.map_or(Index(0), |meta| meta.applied.index);
-    stores.require(raft::newest_format(log, applied).map_err(StartError::Entry)?)?;
+    // Release 0.1.0 stored users under the first format.
+    let in_log = raft::newest_format(log, state.applied().index).map_err(StartError::Entry)?;
+    stores.require(in_log.max(state.view().format()))?;
 
     let room = Arc::clone(&world.room);
     let stored = AtomicU32::new(stores.format() as u32);
@@ -134,7 +133,7 @@ pub(super) async fn durably(change: impl FnOnce(OnDurable)) -> Result<(), StartE
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kvd_core::ids::Term;
+    use kvd_core::ids::{Index, Term};
     use kvd_storage::log::{self, LogEntry};
 
     use super::*;

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //!   takeover()          the directory is not locked   Adopt, which the caller executes
+//!   check_releases()    it is not locked              refuses to start among outdated members
 //!   identify()          it is locked                  Identify, until Open; the caller then opens the stores
 //!   open()              opens the log; the caller then serves the peer port
 //!   Starting::start()   log and state are open        Learn, Fetch, …, until the member runs
@@ -20,6 +21,7 @@ mod identity;
 mod join;
 mod log;
 mod plan;
+mod releases;
 mod repair;
 mod roll_call;
 mod starting;
@@ -33,6 +35,7 @@ pub use self::identity::{Identified, InitialCluster, identify};
 pub use self::join::members_now;
 pub use self::plan::Takeover;
 use self::plan::{Plan, plan};
+pub use self::releases::check_releases;
 pub use self::starting::{Starting, open};
 
 /// The next step of a takeover of etcd's data; `None` if the data directory can be locked as it is.

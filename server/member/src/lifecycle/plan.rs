@@ -131,6 +131,7 @@ pub(super) fn plan(facts: &Facts) -> Plan {
         return identify(facts);
     };
     check_markers(facts, own)
+        .or_else(|| facts.outdated.refusal().map(Plan::Refuse))
         .or_else(|| repair::check_log(facts, own, opened))
         .or_else(|| check_empty_log(facts, own, opened))
         .or_else(|| find_state(facts, own, opened))

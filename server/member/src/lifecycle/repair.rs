@@ -12,7 +12,6 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::outcome::Result as Outcome;
 use kvd_proto::peer::{EndTermRequest, HelloReply, ProposeRequest};
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 
 use super::facts::{Members, Wait};
 use super::join::members_now;
@@ -20,7 +19,7 @@ use super::roll_call;
 use crate::limits::REPAIR_RETRY;
 use crate::peer::dialer::Dialer;
 use crate::peer::identity::Identity;
-use crate::peer::pool::{CallError, Lane, Peers, within};
+use crate::peer::pool::{Lane, Peers, within};
 use crate::peer::wire::{from_log_id, to_log_id};
 
 /// Why a repair cannot go on yet, and what an operator can do.
@@ -34,11 +33,6 @@ pub(super) enum Hindrance {
     NoQuorum(String),
     #[error("all members have lost their logs; restore a backup, with `kvctl snapshot restore`")]
     AllLost,
-    #[error(
-        "the leader {0} runs an older release, which does not hand leadership over for a repair; run `kvctl \
-         move-leader`, or restart the leader"
-    )]
-    OlderRelease(MemberId),
     #[error("the leader {0} has not handed leadership over; it is asked again")]
     SameTerm(MemberId),
 }
@@ -99,9 +93,6 @@ impl Caller<'_> {
         wait.is_learner = reply.as_ref().is_ok_and(|reply| reply.is_learner);
         wait.newest = wait.is_learner.then_some(entry);
         match reply {
-            Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
-                Err(Hindrance::OlderRelease(leader))
-            }
             Ok(_) if wait.is_learner => Ok(()),
             Ok(_) if wait.first == Some(entry) => {
                 self.await_successor(&wait.members).await;
@@ -125,7 +116,7 @@ impl Caller<'_> {
         let _none_yet = timeout(REPAIR_RETRY, commits.next()).await;
     }
 
-    /// Proposes an entry that changes nothing and that every release knows. Only a leader commits it.
+    /// Proposes an entry that changes nothing. Only a leader commits it.
     async fn propose(&self, member: MemberId, members: &Members) -> Option<LogId> {
         let nothing = Proposal::internal(Command::LeaseRenew(LeaseRenew { ids: Vec::new() }));
         let request = ProposeRequest {

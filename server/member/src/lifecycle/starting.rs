@@ -5,6 +5,7 @@ use std::io::ErrorKind::StorageFull;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::command::Membership;
 use kvd_core::excess::{check_name, check_urls};
@@ -20,7 +21,7 @@ use super::fetch::Fetcher;
 use super::identity::Identified;
 use super::plan::{Plan, Question, plan};
 use super::repair::{Caller, Hindrance};
-use super::{alone, log, roll_call};
+use super::{alone, log, releases, roll_call};
 use crate::config::{MemberConfig, World};
 use crate::fatal::Restart;
 use crate::fence::Fence;
@@ -133,7 +134,16 @@ impl Starting {
     }
 
     /// Executes the plan until the member runs or is refused. If it has to wait for other members, `status` says why.
-    pub async fn start(mut self, status: watch::Sender<String>) -> Result<Arc<Node>, StartError> {
+    ///
+    /// The future is boxed, because the crate that polls a future compiles it, and this one contains all of consensus.
+    pub fn start(
+        self,
+        status: watch::Sender<String>,
+    ) -> LocalBoxFuture<'static, Result<Arc<Node>, StartError>> {
+        Box::pin(self.execute(status))
+    }
+
+    async fn execute(mut self, status: watch::Sender<String>) -> Result<Arc<Node>, StartError> {
         self.status = status;
         let went_on_alone = self.facts.is_forced();
         if self.facts.flags.force_new_cluster && !went_on_alone {
@@ -205,6 +215,8 @@ impl Starting {
             "no entry is missing between state and log"
         );
         assert!(!self.facts.markers.divergence.is_diverged(), "a wrong state is never served");
+        // Not earlier: an older release can take the directory back after a start that was refused.
+        log::keep_format(&self.world, self.log(), &self.state)?;
         let (log, installer) = (self.log().clone(), self.installer());
         let parts = Parts {
             config: &self.config,
@@ -233,6 +245,7 @@ impl Starting {
                 others.remove(&own);
                 let replies = roll_call::greet(&self.peers, &others).await;
                 self.facts.greetings = Some(replies.into_iter().map(|(_, reply)| reply).collect());
+                self.facts.outdated = releases::outdated(&self.peers, own, &self.config.founders);
             }
             Question::Members(loss) => {
                 self.peer_side.note_repair();
@@ -289,6 +302,7 @@ impl Starting {
                 let called =
                     roll_call::call(&self.peers, self.log(), self.own, process, &members, applied);
                 self.facts.roll_call = Some(called.await);
+                self.facts.outdated = releases::outdated(&self.peers, own, &members);
             }
         }
         Ok(())
@@ -338,6 +352,7 @@ impl Starting {
             None => caller.commit(wait).await,
             Some(entry) => caller.end_term(wait, entry).await,
         };
+        self.facts.outdated = releases::outdated(&self.peers, self.own.member_id, &wait.members);
         let Err(hindrance) = called else { return Ok(()) };
         self.log_hindrance(&hindrance);
         self.pause(REPAIR_RETRY).await

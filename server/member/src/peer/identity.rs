@@ -10,21 +10,16 @@ use kvd_core::mutants::{Mutant, active};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
-/// Version of the protocol between members. Another major version is refused; a newer minor version is accepted,
-/// because members of different releases talk to each other during an upgrade.
-pub(crate) const PROTOCOL: (u32, u32) = (1, COMPRESSION_SINCE);
+/// Version of the protocol between members. Each release raises the minor version. Another major version is refused; a
+/// newer minor version is accepted, because the newer member decides whether the two work together.
+pub(crate) const PROTOCOL: (u32, u32) = (1, 5);
 
-/// The first minor version whose members know users and roles.
-pub(crate) const AUTH_SINCE: u32 = 1;
+/// The minor version of the previous release, 0.2.0. Members run beside no older one.
+pub(crate) const PREVIOUS_MINOR: u32 = 4;
 
-/// The first minor version whose members know entries that carry limits, and the entry that replaces the tokens' secret.
-pub(crate) const BOUNDS_SINCE: u32 = 2;
-
-/// The first minor version whose members know quotas of prefixes and users.
-pub(crate) const QUOTAS_SINCE: u32 = 3;
-
-/// The first minor version whose members know compressed values and their dictionaries.
-pub(crate) const COMPRESSION_SINCE: u32 = 4;
+/// The end of each message about a member that is older than that.
+pub(crate) const OUTDATED: &str = "a release before 0.2.0, which cannot run beside this one: upgrade all members to \
+    0.2.0 first, or stop all members and start them all with this release";
 
 /// etcd's words for a call from another cluster. Every release begins its refusal with them.
 pub(crate) const OTHER_CLUSTER: &str = "cluster ID mismatch";

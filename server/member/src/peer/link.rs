@@ -1,6 +1,6 @@
 //! Requests of one kind to one member, which responds in their order. Several may be in flight.
 //!
-//! A link uses [`Frames`] on a connection of its own. A member of a release without frames gets gRPC calls instead;
+//! A link uses [`Frames`] on a connection of its own. A member behind a proxy that passes only gRPC gets calls instead;
 //! only this file knows the difference.
 
 use futures_util::future::join_all;
@@ -15,17 +15,16 @@ use prost::Message;
 use sync_wrapper::SyncWrapper;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::frames::Frames;
 use super::pool::{CallError, Client, Lane, Peers};
-use super::upgrade::{APPENDS, PROPOSALS, READS, RENEWALS, REPORTS, Upgraded};
-use crate::limits::APPENDS_UNDER_WAY_MAX;
+use super::upgrade::{APPENDS, PROPOSALS, READS, RENEWALS, REPORTS};
+use crate::limits::{APPENDS_UNDER_WAY_MAX, PEER_CONNECT_TIMEOUT};
 
 /// An open link for requests of the type `Q`.
 pub(crate) struct Link<Q: Linked> {
     transport: Transport<Q>,
-    honors_claims: bool,
     /// See [`Peers::sever`]. Only links for clients' requests have it: the others have short timeouts of their own.
     severed: Option<watch::Receiver<()>>,
 }
@@ -47,9 +46,11 @@ impl<Q: Linked> Link<Q> {
         let severed = Some(peers.note_opening(to)).filter(|_| lane == Lane::Requests);
         let frames = peers.frames(to, urls, Q::PATH).await?;
         peers.note_opened(to);
-        if let Some(Upgraded { frames, honors_claims }) = frames {
-            return Ok(Self { transport: Transport::Frames(frames), honors_claims, severed });
+        if let Some(frames) = frames {
+            return Ok(Self { transport: Transport::Frames(frames), severed });
         }
+        peers.ask(to, urls, PEER_CONNECT_TIMEOUT).await?;
+        peers.check_release(to)?;
         let callee = Callee { peers: peers.clone(), id: to, client: peers.client(to, urls, lane) };
         // `reply` empties the queue. Only appends are sent several times in a row without it.
         let (requests, queued) = mpsc::channel(APPENDS_UNDER_WAY_MAX);
@@ -60,7 +61,7 @@ impl<Q: Linked> Link<Q> {
         });
         let replies = SyncWrapper::new(replies.boxed());
         let transport = Transport::Grpc { requests, replies, sent: traffic.sent };
-        Ok(Self { transport, honors_claims: false, severed })
+        Ok(Self { transport, severed })
     }
 
     /// A link on which these replies arrive.
@@ -69,12 +70,13 @@ impl<Q: Linked> Link<Q> {
         let replies = SyncWrapper::new(ReceiverStream::new(replies).map(Ok).boxed());
         let transport =
             Transport::Grpc { requests: mpsc::channel(1).0, replies, sent: Counter::default() };
-        Self { transport, honors_claims: false, severed: None }
+        Self { transport, severed: None }
     }
 
-    /// Whether the process at the other end honors the claims of forwarded proposals.
+    /// Whether the process at the other end honors the claims of forwarded proposals. Only a connection of the
+    /// link's own proves that: gRPC connects anew unnoticed, perhaps to another release.
     pub(crate) fn honors_claims(&self) -> bool {
-        self.honors_claims
+        matches!(self.transport, Transport::Frames(_))
     }
 
     /// Queues a request, which leaves while [`Self::reply`] waits.
@@ -150,7 +152,7 @@ pub(crate) trait Linked: Message + Sized + 'static {
     /// The path at which members accept frames with such requests.
     const PATH: &'static str;
 
-    /// Sends the requests to a member without frames.
+    /// Sends the requests without frames.
     fn over_grpc(
         callee: Callee,
         requests: ReceiverStream<Self>,
@@ -159,7 +161,7 @@ pub(crate) trait Linked: Message + Sized + 'static {
 
 type Replies<Q> = BoxStream<'static, Result<<Q as Linked>::Reply, Status>>;
 
-/// A member without frames.
+/// A member that frames do not reach.
 #[derive(Clone)]
 pub(crate) struct Callee {
     peers: Peers,
@@ -250,16 +252,12 @@ impl Linked for Report {
     type Reply = Self;
     const PATH: &'static str = REPORTS;
 
-    /// A member of a release without reports responds, but reports nothing.
     async fn over_grpc(
         to: Callee,
         requests: ReceiverStream<Self>,
     ) -> Result<Replies<Self>, Status> {
         Ok(to.call_each(requests, |mut to, request| async move {
-            match to.client.exchange(to.signed(request)).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Self::default()),
-                reply => reply.map(Response::into_inner),
-            }
+            to.client.exchange(to.signed(request)).await.map(Response::into_inner)
         }))
     }
 }

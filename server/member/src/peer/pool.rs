@@ -3,7 +3,7 @@
 //! Each member has one connection per purpose ([`Lane`]): a snapshot must not delay entries, nor entries a heartbeat.
 //! Calls have deadlines, so that no caller waits for a peer that does not answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -15,7 +15,7 @@ use kvd_core::ids::{Incarnation, MemberId};
 use kvd_net::shutdown::Shutdown;
 use kvd_net::transport::BoxIo;
 use kvd_proto::peer::peer_client::PeerClient;
-use kvd_proto::peer::{HealthReport, HelloReply, HelloRequest};
+use kvd_proto::peer::{HelloReply, HelloRequest};
 use kvd_telemetry::metrics::PeerMeters;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -23,7 +23,7 @@ use tonic::{Request, Status};
 
 use super::address::Address;
 use super::dialer::Dialer;
-use super::identity::{self, Identity, OTHER_CLUSTER, PROTOCOL};
+use super::identity::{self, Identity, OTHER_CLUSTER, OUTDATED, PREVIOUS_MINOR, PROTOCOL};
 use super::line::{self, Line};
 use super::suspicion::Suspicion;
 use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_MESSAGE_BYTES_MAX};
@@ -87,8 +87,8 @@ pub(super) struct Reached {
     pub(super) suspicions: BTreeMap<MemberId, Suspicion>,
     /// By member and purpose, with the URLs for which each was made.
     channels: BTreeMap<(MemberId, Lane), (Vec<String>, Channel)>,
-    /// The minor version of the protocol with which each member was last heard.
-    versions: BTreeMap<MemberId, u32>,
+    /// The members that were last heard with a release before the previous one.
+    outdated: BTreeSet<MemberId>,
     /// The result of the last greeting of each member.
     standings: BTreeMap<MemberId, Standing>,
 }
@@ -174,13 +174,13 @@ impl Peers {
         let mut reached = self.reached();
         reached.channels.retain(|(member, _), _| is_member(*member));
         reached.addresses.retain(|member, _| is_member(*member));
-        reached.versions.retain(|member, _| is_member(*member));
+        reached.outdated.retain(|member| is_member(*member));
         reached.standings.retain(|member, _| is_member(*member));
         reached.suspicions.retain(|member, _| is_member(*member));
     }
 
     /// Has the next gRPC calls to a member connect anew.
-    pub(super) fn drop_channels(&self, member: MemberId) {
+    pub(crate) fn drop_channels(&self, member: MemberId) {
         self.reached().channels.retain(|(to, _), _| *to != member);
     }
 
@@ -223,26 +223,15 @@ impl Peers {
         Ok(reply)
     }
 
-    /// Asks a member for its minor version of the protocol.
-    pub(crate) async fn ask_version(
+    /// Asks a member for its version and its health, which it tells without its disk.
+    pub(crate) async fn ask(
         &self,
         member: MemberId,
         urls: &[String],
         limit: Duration,
-    ) -> Result<u32, CallError> {
+    ) -> Result<HelloReply, CallError> {
         let greeting = HelloRequest { peer_urls: Vec::new(), ..self.greeting() };
-        Ok(self.hello(member, urls, greeting, limit).await?.protocol_minor)
-    }
-
-    /// Asks a member for its health, which it tells without its disk. An earlier release tells none.
-    pub(crate) async fn ask_health(
-        &self,
-        member: MemberId,
-        urls: &[String],
-        limit: Duration,
-    ) -> Result<Option<HealthReport>, CallError> {
-        let greeting = HelloRequest { peer_urls: Vec::new(), ..self.greeting() };
-        Ok(self.hello(member, urls, greeting, limit).await?.health)
+        self.hello(member, urls, greeting, limit).await
     }
 
     async fn hello(
@@ -278,12 +267,19 @@ impl Peers {
 
     /// Notes a member's minor version of the protocol.
     pub(crate) fn heard_version(&self, member: MemberId, minor: u32) {
-        self.reached().versions.insert(member, minor);
+        if minor >= PREVIOUS_MINOR {
+            self.reached().outdated.remove(&member);
+        } else if self.reached().outdated.insert(member) {
+            tracing::warn!(%member, "this member is refused: it runs {OUTDATED}");
+        }
     }
 
-    /// The minor version with which a member was last heard, if this process has heard it.
-    pub(crate) fn version_of(&self, member: MemberId) -> Option<u32> {
-        self.reached().versions.get(&member).copied()
+    /// Refuses a member that was last heard with a release before the previous one. It would stop at newer entries.
+    pub(crate) fn check_release(&self, member: MemberId) -> Result<(), Status> {
+        match self.reached().outdated.contains(&member) {
+            true => Err(Status::failed_precondition(format!("member {member} runs {OUTDATED}"))),
+            false => Ok(()),
+        }
     }
 
     /// Why a member does not answer, in words for the operator.
@@ -294,6 +290,7 @@ impl Peers {
         let reason = match connected {
             Ok(Ok(())) => match self.greet(member, &urls, PEER_CONNECT_TIMEOUT).await {
                 Ok(reply) if reply.repairs_log => "it repairs its log".to_owned(),
+                Ok(reply) if reply.protocol_minor < PREVIOUS_MINOR => format!("it runs {OUTDATED}"),
                 Ok(_greeted) => "it answers".to_owned(),
                 Err(error) => error.to_string(),
             },

@@ -1,6 +1,6 @@
 //! Turns a new connection to another member into one for [`Frames`], by HTTP's way to change the protocol of a connection.
 //!
-//! A member of a release that knows no frames answers with an error, and gets calls instead.
+//! A proxy between the members may refuse that; the member behind it then gets calls instead.
 
 use std::error::Error;
 use std::io;
@@ -36,25 +36,18 @@ pub const REPORTS: &str = "/kvd/peer/reports";
 /// The protocol's name.
 pub const PROTOCOL: HeaderValue = HeaderValue::from_static("kvd-frames");
 
-/// The header by which a member says, as it accepts a connection, that it honors the claims of forwarded proposals. Only
-/// the connection can prove this: the member may have been restarted with an earlier release since it was last heard.
+/// The header by which a member says, as it accepts a connection, that it honors the claims of forwarded proposals. A
+/// process without it runs a release before 0.2.0, whatever was last heard of its member.
 pub const CLAIMS: HeaderName = HeaderName::from_static("kvd-claims");
 
-/// A connection for frames.
-pub(super) struct Upgraded {
-    pub(super) frames: Frames,
-    /// See [`CLAIMS`].
-    pub(super) honors_claims: bool,
-}
-
 impl Peers {
-    /// A new connection for frames at this path; `None` if the member does not know them.
+    /// A new connection for frames at this path; `None` if the other end does not accept them.
     pub(super) async fn frames(
         &self,
         to: MemberId,
         urls: &[String],
         path: &'static str,
-    ) -> Result<Option<Upgraded>, CallError> {
+    ) -> Result<Option<Frames>, CallError> {
         let io = self.connect(to, urls).await.map_err(CallError::NotSent)?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(io)).await.map_err(not_sent)?;
@@ -70,17 +63,17 @@ impl Peers {
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             return self.refused(answer.headers());
         }
-        let honors_claims = answer.headers().contains_key(CLAIMS);
+        if !answer.headers().contains_key(CLAIMS) {
+            return Ok(None);
+        }
         let upgraded = hyper::upgrade::on(answer).await.map_err(not_sent)?;
         let parts = upgraded.downcast::<TokioIo<BoxIo>>();
         let parts = parts.map_err(|_other| not_sent("another connection"))?;
-        let frames =
-            Frames::new(parts.io.into_inner(), parts.read_buf).counted(self.meters().with(to));
-        Ok(Some(Upgraded { frames, honors_claims }))
+        Ok(Some(Frames::new(parts.io.into_inner(), parts.read_buf).counted(self.meters().with(to))))
     }
 
-    /// Reads the refusal in these headers. `None` if the member does not know the path.
-    fn refused(&self, headers: &HeaderMap) -> Result<Option<Upgraded>, CallError> {
+    /// Reads the refusal in these headers. `None` if the other end does not know the path.
+    fn refused(&self, headers: &HeaderMap) -> Result<Option<Frames>, CallError> {
         line::hear(headers, self.removal());
         match Status::from_header_map(headers) {
             Some(status) if status.code() != Code::Unimplemented => Err(status.into()),

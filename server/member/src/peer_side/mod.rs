@@ -167,10 +167,12 @@ impl PeerSide {
         }
         let caller = identity::check(metadata, &self.parts.own, |id| self.known(id))?;
         if self.removed(caller.member_id) {
-            Err(line::removed(caller.member_id))
-        } else {
-            Ok(caller)
+            return Err(line::removed(caller.member_id));
         }
+        if let Some(running) = self.running.get() {
+            running.cluster.peers.check_release(caller.member_id)?;
+        }
+        Ok(caller)
     }
 
     /// The refusal for a caller that says it is a member which was removed.
@@ -193,16 +195,14 @@ impl PeerSide {
         identity::check(metadata, &self.parts.own, |_| None)
     }
 
-    /// Tells the caller this member's identity and what it knows of the caller.
+    /// Tells the caller this member's identity and what it knows of the caller. An outdated caller is answered too:
+    /// otherwise its `--force-new-cluster` would take this member for lost.
     pub fn hello(&self, caller: PeerCaller, request: peer::HelloRequest) -> peer::HelloReply {
         let known = self.known(caller.member_id);
         let applied = self.state.get().map(|state| state.published().at());
         let running = self.running.get();
         if let Some(running) = running {
-            // Some greetings of earlier releases have no version.
-            if request.protocol_major == PROTOCOL.0 {
-                running.cluster.peers.heard_version(caller.member_id, request.protocol_minor);
-            }
+            running.cluster.peers.heard_version(caller.member_id, request.protocol_minor);
             running.cluster.peers.heard_at(caller.member_id, request.peer_urls);
         }
         let acknowledged =

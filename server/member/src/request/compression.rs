@@ -1,4 +1,4 @@
-//! Compresses the large values of writes, once for all members, as soon as all members can read them.
+//! Compresses the large values of writes, once for all members.
 
 use std::sync::Arc;
 
@@ -8,11 +8,10 @@ use kvd_core::command::Proposal;
 use kvd_core::compression::Compressor;
 use tokio::sync::Notify;
 
-use crate::cluster::{Cluster, has_started};
+use crate::cluster::Cluster;
 use crate::fair::Flow;
 use crate::handles::Handles;
 use crate::limits::COMPRESS_AT_ONCE_BYTES_MAX;
-use crate::peer::identity::COMPRESSION_SINCE;
 use crate::threads::ReaderPool;
 
 /// This member's compressor; clones share it.
@@ -37,19 +36,10 @@ impl Compression {
         }
     }
 
-    /// Whether this member compresses now. It needs no action of an operator, so it does not begin while a member has
-    /// never started: that one may run an earlier release. Once there is a dictionary, no such member can take part.
-    pub(crate) fn is_allowed(&self) -> bool {
-        let view = self.cluster.view();
-        let have_started = || view.membership().1.nodes.keys().all(|id| has_started(&view, *id));
-        let is_known = || self.cluster.members_know(COMPRESSION_SINCE) && have_started();
-        self.is_on && (!view.dictionaries().is_empty() || is_known())
-    }
-
     /// The encoded proposal with compressed values; `None` if it has none that gain from it.
     pub(super) async fn encode(&self, flow: Flow, proposal: &Proposal) -> Option<Bytes> {
         let work = Compressor::work(&proposal.command);
-        if work == 0 || !self.is_allowed() {
+        if work == 0 || !self.is_on {
             return None;
         }
         let (mut proposal, compressor) = (proposal.clone(), Arc::clone(&self.compressor));

@@ -17,7 +17,6 @@ mod journal;
 mod large_answers;
 mod leases;
 mod maintenance;
-mod management;
 mod members;
 mod quota;
 mod read;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_core::auth::Need;
 use kvd_core::command::{Actor, AlarmChange, AlarmKind, Command, Proposal, TxnOp};
+use kvd_core::excess::check_command;
 use kvd_core::limits::{KEY_WORK, TXN_WORK_MAX};
 use kvd_core::meter::Cost;
 use kvd_core::outcome::{Applied, Hold, Rejection};
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout};
 
 use super::compression::Compression;
 use super::door::permit;
-use super::management::prepare;
 use super::quota::Quota;
 use super::read::{Reader, excess};
 use crate::availability::Availability;
@@ -33,7 +33,6 @@ use crate::limits::{
     CALL_COST, KEY_COST, PROPOSAL_BYTE_WORK, ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE,
 };
 use crate::migration::changes_hold;
-use crate::peer::identity::BOUNDS_SINCE;
 use crate::quorum::propose::Proposer;
 use crate::refusals::{Refusals, Refused};
 use crate::{Caller, audit};
@@ -166,18 +165,21 @@ impl Writer {
     async fn write(
         &self,
         caller: &Caller,
-        mut command: Command,
+        command: Command,
     ) -> Result<(Applied, Share), RequestError> {
         self.availability.check(caller)?;
         self.availability.belongs().await?;
-        if matches!(command, Command::Auth(_) | Command::Quota(_) | Command::Alarm(_)) {
-            // Rare steps are boxed, so that the future of each write stays small.
-            Box::pin(prepare(&self.cluster, &self.reader, &mut command)).await?;
+        if matches!(command, Command::Auth(_) | Command::Quota(_) | Command::Alarm(_))
+            && check_command(&self.cluster.view(), &command).is_err()
+        {
+            // A client may have made room a moment ago, through another member. Rare steps are boxed, so that the future
+            // of each write stays small.
+            check_command(&Box::pin(self.reader.barrier()).await?, &command)?;
         }
         if changes_hold(&command) {
             permit(&self.cluster.view(), caller, || vec![Need::Root])?;
         }
-        // Only the token, which the entry does not carry while a member runs an earlier release.
+        // Only the token. The entry carries it, but a request that is answered from memory has no entry.
         permit(&self.cluster.view(), caller, Vec::new)?;
         let audited = audit::Write::begin(caller, &command);
         let applied = self.screen_and_propose(caller, command).await;
@@ -265,11 +267,9 @@ impl Writer {
     fn proposal(&self, caller: &Caller, command: Command) -> Proposal {
         let Caller { request_id, trace, .. } = *caller;
         let may_be_long = matches!(&command, Command::Txn(txn) if !txn.is_brief());
-        let work_max =
-            (may_be_long && self.cluster.members_know(BOUNDS_SINCE)).then_some(TXN_WORK_MAX);
+        let work_max = may_be_long.then_some(TXN_WORK_MAX);
         // This member may not have applied the change that makes the token invalid.
-        let password_at =
-            caller.user.password_at().filter(|_| self.cluster.members_know(BOUNDS_SINCE));
+        let password_at = caller.user.password_at();
         let actor = caller.user.actor().cloned();
         Proposal { trace, request_id, actor, work_max, password_at, command }
     }

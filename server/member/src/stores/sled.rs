@@ -91,8 +91,6 @@ fn open_live(
     let at = |error| unusable(&root, error);
     if let Some(path) = data_dir.state() {
         let live = open_state(&path, disk, syncs)?;
-        // Release a91b04f stored users under the first format.
-        data_dir.require(live.1.view().format()).map_err(at)?;
         // Removes what the process had begun to build when it died.
         data_dir.remove_stale().map_err(at)?;
         return Ok(live);

@@ -23,7 +23,10 @@ const LEADER_POLL: Duration = Duration::from_millis(200);
 pub(super) async fn follow_versions(cluster: Cluster) {
     let mut was_outside = false;
     loop {
-        cluster.ask_versions().await;
+        let others = cluster.view().membership().1.nodes.clone();
+        let others = others.iter().filter(|(id, _)| **id != cluster.own_id());
+        join_all(others.map(|(id, urls)| cluster.peers.ask(*id, urls, 2 * VERSIONS_INTERVAL)))
+            .await;
         let members = cluster.raft.peer_urls();
         let foreign = members.iter();
         let foreign =

@@ -20,7 +20,7 @@ pub(super) async fn add(cluster: Cluster, writer: Arc<Writer>, compression: Comp
         let view = cluster.view();
         let wishes = compression.compressor.take_wishes(view.dictionaries());
         // The state limits only the dictionaries that entries may use; removed ones may still take memory here.
-        if view.dictionary_bytes() >= DICTIONARIES_BYTES_MAX || !compression.is_allowed() {
+        if view.dictionary_bytes() >= DICTIONARIES_BYTES_MAX || !compression.is_on {
             continue;
         }
         drop(view);
@@ -43,8 +43,9 @@ pub(super) async fn remove(cluster: Cluster, writer: Arc<Writer>, is_on: bool, i
             all.filter(|id| !is_on || !view.uses_dictionary(*id)).collect();
         drop(view);
         let ids: Vec<Index> = unused.intersection(&unused_before).copied().collect();
-        if !ids.is_empty() && cluster.leads() {
-            change(&writer, DictionaryChange::Remove(ids)).await;
+        let count = ids.len();
+        if count > 0 && cluster.leads() && change(&writer, DictionaryChange::Remove(ids)).await {
+            tracing::debug!(count, "removed unused dictionaries");
             if cluster.view().dictionaries().is_empty() {
                 tracing::info!("removed all dictionaries");
             }

@@ -72,14 +72,12 @@ impl Checkup {
         let mut reports = FuturesUnordered::new();
         for (id, urls) in &membership.nodes {
             if *id != own && membership.is_voter(*id) {
-                reports.push(
-                    async move { (*id, peers.ask_health(*id, urls, signs.stall_limit).await) },
-                );
+                reports.push(async move { (*id, peers.ask(*id, urls, signs.stall_limit).await) });
             }
         }
         let mut better = Vec::new();
-        while let Some((id, report)) = reports.next().await {
-            if report.is_ok_and(|report| signs.is_better(report.as_ref())) {
+        while let Some((id, reply)) = reports.next().await {
+            if reply.ok().and_then(|reply| reply.health).is_some_and(|it| signs.is_better(&it)) {
                 better.push(id);
             }
             if is_majority(&membership.voters, &better) {

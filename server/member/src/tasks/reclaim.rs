@@ -176,6 +176,7 @@ impl Reclaim {
                 return Ok(());
             }
             self.checkpoints.of_now(&self.applier).await?;
+            tracing::debug!("merged files of values");
         }
     }
 

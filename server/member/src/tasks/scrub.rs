@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::reclaim::fatal;
 use crate::apply::{Applier, Repack};
+use crate::cluster::Cluster;
 use crate::handles::Handles;
 use crate::limits::{SCRUB_BYTES_PER_MICRO, SCRUB_INTERVAL, SCRUB_PAUSE};
 use crate::raft::Checkpoints;
@@ -27,6 +28,7 @@ use crate::threads::ReaderPool;
 
 /// Verifies and converts the store.
 pub(super) struct Scrub {
+    cluster: Cluster,
     applier: Applier,
     checkpoints: Checkpoints,
     stores: Arc<dyn Stores>,
@@ -41,6 +43,7 @@ pub(super) struct Scrub {
 impl Scrub {
     pub(super) fn new(handles: &Handles<'_>, compression: Compression, aside: ReaderPool) -> Self {
         Self {
+            cluster: handles.cluster.clone(),
             applier: handles.applier.clone(),
             checkpoints: handles.checkpoints.clone(),
             stores: Arc::clone(&handles.world.stores),
@@ -101,9 +104,11 @@ impl Scrub {
         self.aside.run(begin).await.unwrap_or(Ok(())).map_err(fatal)
     }
 
-    /// Until the old blocks are freed, the new ones take more space.
+    /// Until the old blocks are freed, the new ones take more space. A leader shows that the cluster runs this release.
     fn may_convert(&self) -> bool {
-        self.compression.is_allowed() && *self.space.borrow() == Level::Plenty
+        self.compression.is_on
+            && self.cluster.leader().is_some()
+            && *self.space.borrow() == Level::Plenty
     }
 
     /// Reads the state with this generation up to its present revision. Returns whether it could convert all the way.

@@ -1,4 +1,4 @@
-//! Gives the cluster a new secret for tokens if it was restored without one, or if a member of release a91b04f may have
+//! Gives the cluster a new secret for tokens if it was restored without one, or if a member of release 0.1.0 may have
 //! written its secret into a file.
 
 use std::sync::Arc;
@@ -8,7 +8,6 @@ use kvd_core::auth::AuthChange;
 use kvd_core::command::Command;
 
 use crate::cluster::Cluster;
-use crate::peer::identity::BOUNDS_SINCE;
 use crate::request::Writer;
 use crate::threads::log_lane::{Random, draw};
 
@@ -18,14 +17,11 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Numbers of eight bytes in a secret.
 const KEY_NUMBERS: usize = 4;
 
-/// As leader, replaces the secret whenever that is needed and possible.
+/// As leader, replaces the secret whenever that is needed.
 pub(super) async fn replace(cluster: Cluster, writer: Arc<Writer>, random: Random) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let auth = Arc::clone(cluster.view().auth());
-        // No earlier release can open a state without a secret, so members that are down need not be asked.
-        let is_possible = || auth.lacks_token_key() || cluster.members_know(BOUNDS_SINCE);
-        if !(auth.needs_token_key() && cluster.leads() && is_possible()) {
+        if !(cluster.view().auth().needs_token_key() && cluster.leads()) {
             continue;
         }
         let token_key = (0..KEY_NUMBERS).flat_map(|_| draw(&random).to_be_bytes()).collect();

@@ -42,7 +42,7 @@ pub(super) fn create(disk: &dyn Disk) -> io::Result<()> {
     disk.sync_dir(Path::new(MEMBER))
 }
 
-fn is_guarded(disk: &dyn Disk) -> bool {
+pub(super) fn is_guarded(disk: &dyn Disk) -> bool {
     disk.list(&Path::new(SNAP).join(GUARD)).is_ok()
 }
 

@@ -10,7 +10,7 @@ fn member(words: &str) -> Option<Present> {
     let (mut fitness, mut matched) = (Fitness::default(), Some(Index(100)));
     for word in words.split(' ') {
         match word.split_once('=').unwrap_or((word, "")) {
-            ("ok" | "old" | "learner", _) => {}
+            ("ok" | "unheard" | "learner", _) => {}
             ("down", _) => return None,
             ("silent", _) => matched = None,
             ("matched", index) => matched = Some(Index(index.parse().unwrap())),
@@ -30,7 +30,7 @@ fn member(words: &str) -> Option<Present> {
             _ => panic!("{word}"),
         }
     }
-    fitness.disk = (!words.contains("old")).then_some(disk);
+    fitness.disk = (!words.contains("unheard")).then_some(disk);
     Some(Present { fitness, matched })
 }
 
@@ -60,9 +60,9 @@ const CASES: &[(&str, &str)] = &[
     ("stalled=290, waited=300, waited=300", "stays"),
     ("stalled=3000, sync=300, sync=300", "2 disk_stalled 50"),
     ("stalled=300, low, low", "2 disk_stalled 50"),
-    ("stalled=300, old, old", "stays"),
-    ("stalled=1000, old, old", "2 disk_stalled 50"),
-    ("stalled=1000, old matched=101, ok", "3 disk_stalled 50"),
+    ("stalled=300, unheard, unheard", "stays"),
+    ("stalled=1000, unheard, unheard", "2 disk_stalled 50"),
+    ("stalled=1000, unheard matched=101, ok", "3 disk_stalled 50"),
     // The successor would need the leader's disk for its quorum.
     ("stalled=9000", "stays"),
     ("stalled=9000, ok", "stays"),
@@ -83,7 +83,7 @@ const CASES: &[(&str, &str)] = &[
     ("sync=100, sync=100, ok", "3 disk_slow 2000"),
     ("sync=100, ok, down", "2 disk_slow 2000"),
     ("sync=100, low, low", "stays"),
-    ("sync=100, old, old", "stays"),
+    ("sync=100, unheard, unheard", "stays"),
     ("sync=100, sync=100, sync=100, learner", "stays"),
     // A full disk.
     ("low, ok, ok", "2 disk_full 0"),
@@ -92,16 +92,16 @@ const CASES: &[(&str, &str)] = &[
     ("low, low, low", "stays"),
     ("full, full, full", "stays"),
     ("low, sync=100, sync=100", "2 disk_full 0"),
-    ("low, old, old", "stays"),
+    ("low, unheard, unheard", "stays"),
     // Calls that fail in one direction.
     ("ok, misses=1, misses=1", "2 unreachable 500"),
     ("ok, misses=1, ok", "3 unreachable 500"),
-    ("ok, misses=1, old", "3 unreachable 500"),
+    ("ok, misses=1, unheard", "3 unreachable 500"),
     ("ok, misses=1, misses=1, ok, ok", "4 unreachable 500"),
     ("misses=2, ok, ok", "3 cut_off 500"),
     ("ok, misses=1 misses=3, ok", "stays"),
     ("misses=2, ok, misses=2", "stays"),
-    ("misses=2, ok, old", "stays"),
+    ("misses=2, ok, unheard", "stays"),
     ("ok, misses=1, down", "stays"),
     ("ok, misses=1", "stays"),
     ("ok, ok, ok, learner misses=1", "stays"),
@@ -113,7 +113,7 @@ const CASES: &[(&str, &str)] = &[
     ("stalled=300, probation, probation", "2 disk_stalled 1000"),
     // A member that avoids leadership.
     ("avoids, ok, matched=101", "3 avoided 0"),
-    ("avoids, old, down", "2 avoided 0"),
+    ("avoids, unheard, down", "2 avoided 0"),
     ("avoids, avoids, down", "stays"),
     ("avoids, low, sync=100", "stays"),
     ("sync=100, avoids matched=101, ok", "3 disk_slow 2000"),
@@ -179,7 +179,7 @@ fn an_operator_cannot_choose_a_member_that_would_hand_back() {
         ("low, sync=100, low", None),
         ("ok, avoids, ok", None),
         ("ok, probation, ok", None),
-        ("ok, old, ok", None),
+        ("ok, unheard, ok", None),
     ] {
         assert_eq!(situation(members).objection_to(MemberId(2)), expected, "{members}");
     }

@@ -13,7 +13,7 @@ use kvd_storage::datadir::Markers;
 
 use self::Fact::*;
 use super::super::error::Misfit;
-use super::super::facts::{Flags, RollCall, Search, StateFacts, Survivors, Wait};
+use super::super::facts::{Flags, Outdated, RollCall, Search, StateFacts, Survivors, Wait};
 use super::*;
 
 /// The first row whose facts all hold gives the end of a start, as the beginning of its `Debug` text.
@@ -32,6 +32,7 @@ const TABLE: &[(&[Fact], &str)] = &[
     // Ids and markers.
     (&[FlagsMisfit],                            "Refuse(Misfit"),
     (&[MarkedRemoved, NotForced],               "Refuse(Removed"),
+    (&[AmongOutdated],                          "Refuse(Outdated"),
     // A lost log: the member waits for the others, and then restarts for its repair.
     (&[Waits, NoPeers],                         "Refuse(LogLost"),
     (&[Waits, Forced],                          "Refuse(ForcedWithoutLog"),
@@ -118,6 +119,8 @@ enum Fact {
     FetchSaysRemoved, FetchSucceeds,
     QuorumLost, QuorumRuns, NotAMember,
     UpToDate, Behind, OldCopy, Twin, CalledAsRemoved,
+    // One of three members runs a release before the previous one, or two do.
+    OneOutdated, AmongOutdated,
 }
 
 const OWN: Identity =
@@ -422,6 +425,10 @@ fn pick_size(case: &mut Case) -> u64 {
 
 fn learn(question: &Question, case: &mut Case, facts: &mut Facts) {
     let members = |count| (1..=count).map(|id| (MemberId(id), Vec::new())).collect();
+    if matches!(question, Question::Greetings | Question::Commit | Question::RollCall) {
+        let last = if case.is(AmongOutdated, OneOutdated) { 3 } else { 2 };
+        facts.outdated = Outdated { found: (2..=last).map(MemberId).collect(), among: 3 };
+    }
     match question {
         Question::Greetings => {
             let fact = case.pick(&[
