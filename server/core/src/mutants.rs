@@ -2,9 +2,8 @@
 //! only with the feature `mutants`, which only the simulator's tests enable, and do nothing until one is selected.
 //!
 //! Each is a mistake that a developer could make, or has made. Its place in the product has one condition, [`active`],
-//! which is a constant without the feature. The simulator finds each within a thousand seeds, or by a scene that
-//! is listed with it; the gate checks that. If the simulator misses one, improve the
-//! simulator before anything else.
+//! which is a constant without the feature. The gate checks that each one causes the violation that is listed with
+//! it, within a thousand seeds or in one run of a scene. If the simulator misses one, improve the simulator first.
 
 /// Defines each mutant once, so that the enum, the list of all and the names always agree.
 macro_rules! mutants {

@@ -90,6 +90,10 @@ async fn read_back(scene: &Scene, members: &[usize], settle: Duration) -> Result
     quiet(scene).await?;
     tokio::time::sleep(settle).await;
     without_leases(scene.members[members[0]]).await?;
+    while scene.is_probed() {
+        tokio::time::sleep(RETRY).await;
+    }
+    quiet(scene).await?;
     loop {
         let revision = newest(scene.members[members[0]]).await?;
         witnessed(scene, members, revision).await?;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::report::{Coverage, Report};
 /// can notice it.
 const STUCK: Duration = Duration::from_secs(300);
 
-/// The same with a mutant: some mutants get stuck in most seeds, which also counts as finding them.
+/// The same with a mutant. Such a run finds nothing, so the search had better go on.
 const MUTANT_STUCK: Duration = Duration::from_secs(60);
 
 /// How to run seeds.
@@ -23,6 +23,27 @@ pub struct Runner {
     pub program: PathBuf,
     /// The mutant that the server has, if any.
     pub mutant: Option<String>,
+}
+
+/// What happens in a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Script<'a> {
+    /// Random faults.
+    Faults,
+    /// The [drill](crate::drill) of this name.
+    Drill(&'a str),
+    /// The scene of this name.
+    Scene(&'a str),
+}
+
+/// Whether so much time passes in this scene that it belongs to the gate, and not to the first tier.
+#[must_use]
+pub fn is_long(scene: &str) -> bool {
+    [
+        "diverged::a_rebuild_is_forgotten_after_long_agreement",
+        "diverged::nobody_is_accused_of_living",
+    ]
+    .contains(&scene)
 }
 
 /// Why a seed failed.
@@ -53,88 +74,75 @@ pub struct Batch {
     pub unserved: (u64, u64),
     /// Number of events of each kind.
     pub coverage: Coverage,
-    /// Failed seeds, in the order in which they failed.
+    /// The seeds that failed.
     pub failures: Vec<Failure>,
 }
 
 impl Runner {
-    /// Runs one seed.
+    /// Runs a script with one seed; returns what it prints.
     ///
     /// # Errors
-    /// The violation that it reports.
-    pub fn run(&self, seed: u64) -> Result<Report, Failure> {
-        let failed = |what: String| Failure { seed, what: format!("{what}\n{}", self.again(seed)) };
-        let output = self.output(seed, &[]).map_err(failed)?;
-        match serde_json::from_slice(&output.stdout) {
-            Ok(report) if output.status.success() => Ok(report),
-            _ => Err(failed(String::from_utf8_lossy(&output.stderr).trim_end().to_owned())),
-        }
-    }
-
-    /// Runs a [drill](crate::drill) with one seed; returns its measurements.
-    ///
-    /// # Errors
-    /// The limit that it exceeded, and the command that reproduces it.
-    pub fn drill(&self, name: &str, seed: u64) -> Result<String, String> {
-        let failed = |what: String| format!("{what}\n{} --drill {name}", self.again(seed));
-        let output = self.output(seed, &["--drill", name]).map_err(failed)?;
+    /// The violation, and the command that reproduces it.
+    pub fn play(&self, script: Script<'_>, seed: u64) -> Result<String, String> {
+        let arguments = self.arguments(script, seed);
+        let features = if self.mutant.is_some() { " --features mutants" } else { "" };
+        let again = format!("cargo run -p kvd-sim{features} -- {} --log", arguments.join(" "));
+        let failed = |what: String| format!("{what}\nsee it again: {again}");
+        let output = self.output(&arguments).map_err(failed)?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
-        if output.status.success() {
-            Ok(text(&output.stdout))
-        } else {
-            Err(failed(text(&output.stderr)))
+        match output.status.success() {
+            true => Ok(text(&output.stdout)),
+            false => Err(failed(text(&output.stderr))),
         }
     }
 
-    /// Runs one seed with its members' log; returns log and report, byte by byte.
+    /// Runs a script with its members' log; returns log and report, byte by byte.
     ///
     /// # Errors
     /// If it cannot be started, or does not end.
-    pub fn log(&self, seed: u64) -> Result<(Vec<u8>, Vec<u8>), String> {
-        let output = self.output(seed, &["--log"])?;
+    pub fn log(&self, script: Script<'_>, seed: u64) -> Result<(Vec<u8>, Vec<u8>), String> {
+        let output = self.output(&[self.arguments(script, seed), vec!["--log".into()]].concat())?;
         Ok((output.stderr, output.stdout))
     }
 
-    /// Runs all seeds, or with `stop_at_failure`, until one fails.
-    #[must_use]
-    pub fn run_all(&self, seeds: &[u64], stop_at_failure: bool) -> Batch {
-        let batch = Mutex::new(Batch::default());
-        let next = AtomicU64::new(0);
-        let workers = std::thread::available_parallelism().map_or(1, usize::from);
-        std::thread::scope(|scope| {
-            for _ in 0..workers.min(seeds.len()) {
-                scope.spawn(|| {
-                    while let Some(seed) = take(seeds, &next) {
-                        let result = self.run(seed);
-                        let mut batch = batch.lock().unwrap_or_else(PoisonError::into_inner);
-                        batch.add(seed, result);
-                        if stop_at_failure && !batch.failures.is_empty() {
-                            return;
-                        }
-                    }
-                });
-            }
-        });
-        batch.into_inner().unwrap_or_else(PoisonError::into_inner)
+    /// The names of all scenes.
+    ///
+    /// # Errors
+    /// If the program cannot be started.
+    pub fn scenes(&self) -> Result<Vec<String>, String> {
+        let output = self.output(&["--scenes".to_owned()])?;
+        Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
     }
 
-    /// The command that repeats a seed.
+    /// Runs random faults with each of these seeds.
     #[must_use]
-    pub fn again(&self, seed: u64) -> String {
-        match &self.mutant {
-            None => format!("see it again: cargo run -p kvd-sim -- {seed} --log"),
-            Some(mutant) => format!(
-                "see it again: cargo run -p kvd-sim --features mutants -- {seed} --mutant {mutant} --log"
-            ),
+    pub fn run_all(&self, seeds: &[u64]) -> Batch {
+        let run = |seed: &u64| {
+            let report = self.play(Script::Faults, *seed).and_then(|report| {
+                serde_json::from_str(&report).map_err(|error| format!("no report: {error}"))
+            });
+            report.inspect_err(|what| eprintln!("seed {seed}: {what}"))
+        };
+        let mut batch = Batch::default();
+        for (seed, result) in seeds.iter().zip(in_parallel(seeds, run)) {
+            batch.add(*seed, result);
         }
+        batch
     }
 
-    fn output(&self, seed: u64, options: &[&str]) -> Result<std::process::Output, String> {
+    fn arguments(&self, script: Script<'_>, seed: u64) -> Vec<String> {
+        let script = match script {
+            Script::Faults => None,
+            Script::Drill(name) => Some(format!("--drill={name}")),
+            Script::Scene(name) => Some(format!("--scene={name}")),
+        };
+        let mutant = self.mutant.iter().map(|mutant| format!("--mutant={mutant}"));
+        std::iter::once(seed.to_string()).chain(script).chain(mutant).collect()
+    }
+
+    fn output(&self, arguments: &[String]) -> Result<std::process::Output, String> {
         let mut command = Command::new(&self.program);
-        command.arg(seed.to_string()).args(options).env("RUST_BACKTRACE", "0");
-        if let Some(mutant) = &self.mutant {
-            command.args(["--mutant", mutant]);
-        }
+        command.args(arguments).env("RUST_BACKTRACE", "0");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().map_err(|error| format!("cannot start: {error}"))?;
         let stuck = if self.mutant.is_some() { MUTANT_STUCK } else { STUCK };
@@ -145,6 +153,28 @@ impl Runner {
         }
         output.map_err(|error| format!("cannot be read: {error}"))
     }
+}
+
+/// Calls `each` for all items, with one call per processor at a time; returns the results in their order.
+pub fn in_parallel<T: Sync, R: Send>(all: &[T], each: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let done = Mutex::new(Vec::new());
+    let workers = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        for _ in 0..workers.min(all.len()) {
+            scope.spawn(|| {
+                loop {
+                    let at = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(one) = all.get(at) else { return };
+                    let result = each(one);
+                    done.lock().unwrap_or_else(PoisonError::into_inner).push((at, result));
+                }
+            });
+        }
+    });
+    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    done.sort_by_key(|(at, _)| *at);
+    done.into_iter().map(|(_, result)| result).collect()
 }
 
 /// Kills a process that takes too long.
@@ -173,13 +203,8 @@ impl Watched {
     }
 }
 
-fn take(seeds: &[u64], next: &AtomicU64) -> Option<u64> {
-    let at = next.fetch_add(1, Ordering::Relaxed);
-    seeds.get(usize::try_from(at).ok()?).copied()
-}
-
 impl Batch {
-    fn add(&mut self, seed: u64, result: Result<Report, Failure>) {
+    fn add(&mut self, seed: u64, result: Result<Report, String>) {
         self.seeds += 1;
         match result {
             Ok(report) => {
@@ -191,10 +216,7 @@ impl Batch {
                 self.unserved = self.unserved.max((report.unserved_percent, seed));
                 self.coverage.join(&report.coverage);
             }
-            Err(failure) => {
-                eprintln!("seed {seed}: {}", failure.what);
-                self.failures.push(failure);
-            }
+            Err(what) => self.failures.push(Failure { seed, what }),
         }
     }
 

@@ -103,6 +103,8 @@ struct MachineState {
     ended: bool,
     /// It asked to be restarted, because its state differs from the others'.
     wants_rebuild: bool,
+    /// Its host runs without its process.
+    is_idle: bool,
     stopped: Option<Stop>,
     node: Weak<Node>,
     /// The running member's log.
@@ -204,6 +206,7 @@ impl Machine {
             repairs: 0,
             ended: false,
             wants_rebuild: false,
+            is_idle: false,
             stopped: None,
             node: Weak::new(),
             log: None,
@@ -226,6 +229,9 @@ impl Machine {
     /// Runs the member until its host is crashed. If the member stops by itself, that is recorded, and the host stays
     /// idle.
     async fn run(self) {
+        if self.state().is_idle {
+            return std::future::pending().await;
+        }
         let keeps_time = self.clone().keep_time();
         let stop = tokio::select! {
             biased;
@@ -236,6 +242,11 @@ impl Machine {
         self.state().repairs += u64::from(stop == Stop::Again);
         self.state().stopped = Some(stop);
         std::future::pending().await
+    }
+
+    /// Whether its host starts without the member. Such a host refuses connections; a crashed one is silent.
+    pub fn set_idle(&self, is_idle: bool) {
+        self.state().is_idle = is_idle;
     }
 
     /// Why it stopped by itself, if it did and its power was not cut.

@@ -1,5 +1,7 @@
 //! Runs one seed: prints a report on stdout, or the violation on stderr.
 
+mod scenes;
+
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -16,8 +18,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Simulates a cluster under faults; the seed determines the whole run.
 #[derive(Parser)]
 struct Arguments {
-    /// Seed of the run.
+    /// Seed of the run. In a scene it decides the order of tasks and the election timeouts.
+    #[arg(default_value_t = 0)]
     seed: u64,
+    /// Play the scene of this name instead of random faults.
+    #[arg(long, conflicts_with = "drill")]
+    scene: Option<String>,
+    /// Print the names of all scenes.
+    #[arg(long, exclusive = true)]
+    scenes: bool,
     /// Run the drill of this name instead of random faults.
     #[arg(long)]
     drill: Option<String>,
@@ -32,6 +41,10 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.scenes {
+        scenes::all().for_each(|(name, _)| kvd_sim::log::print(&name));
+        return ExitCode::SUCCESS;
+    }
     #[cfg(feature = "mutants")]
     if let Err(unknown) = put_in(arguments.mutant.as_deref()) {
         eprintln!("no mutant is called {unknown}");
@@ -50,9 +63,10 @@ fn main() -> ExitCode {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(arguments.seed));
     let clocks = SimClocksGuard::init();
     // A separate thread, because this one may have drawn random numbers for its log or arguments.
-    let result = std::thread::spawn(move || match &arguments.drill {
-        Some(name) => drill::run(name, arguments.seed),
-        None => serde_json::to_string(&run(arguments.seed)?).map_err(|error| error.to_string()),
+    let result = std::thread::spawn(move || match (&arguments.scene, &arguments.drill) {
+        (Some(name), _) => scenes::play(name),
+        (_, Some(name)) => drill::run(name, arguments.seed),
+        _ => serde_json::to_string(&run(arguments.seed)?).map_err(|error| error.to_string()),
     });
     let result = result.join();
     drop(clocks);

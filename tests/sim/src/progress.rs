@@ -130,6 +130,14 @@ impl Progress {
         Ok(())
     }
 
+    /// Whether every excuse has ended more than the limit ago, so that [`Self::judge_writes`] has judged the recovery
+    /// from the last fault.
+    #[must_use]
+    pub fn is_past_recovery(&self, now_ms: u64) -> bool {
+        let excused_ms = self.excused_ms.iter().copied().fold(self.changed_ms, u64::max);
+        now_ms > excused_ms + self.limit_ms
+    }
+
     fn note(&mut self, now_ms: u64, condition: Condition) {
         for member in self.members().filter(|member| !condition.healthy[*member]) {
             self.unhealthy_ms[member] = now_ms;
@@ -226,6 +234,19 @@ mod tests {
         assert!(passes(&condition(&[], &[(0, 1)]), &[0, 2]), "a quorum reaches the leader");
         assert!(passes(&condition(&[], &[(0, 1), (0, 2)]), &[0, 2]), "one link works after all");
         assert!(!passes(&condition(&[], &[(0, 2)]), &[0, 2]), "its own link has no fault");
+    }
+
+    #[test]
+    fn a_cluster_that_stays_down_after_a_partition_is_convicted_before_the_clients_stop() {
+        let mut progress = Progress::new(3, LIMIT_MS, 0);
+        progress.look(1, condition(&[], &[(0, 1), (0, 2), (1, 2)]), Some(0)).unwrap();
+        for now_ms in 2.. {
+            progress.look(now_ms, condition(&[], &[]), Some(0)).unwrap();
+            if progress.judge_writes(now_ms, &[0; 3]).is_err() {
+                return assert!(now_ms > LINK_RECOVERY_MS);
+            }
+            assert!(!progress.is_past_recovery(now_ms), "the clients stop at {now_ms} ms");
+        }
     }
 
     #[test]

@@ -156,6 +156,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
         rights: Rights::default(),
         begun: signal::Sender::new(!plan.changes_rights),
         stop: Arc::new(AtomicBool::new(false)),
+        recovered: Arc::new(AtomicBool::new(false)),
         over: Arc::new(AtomicBool::new(false)),
     };
     clients(&mut sim, &scene, &plan, &mut rng);
@@ -379,6 +380,8 @@ impl World<'_> {
             let now_ms = self.now_ms();
             // Clients continue for a moment, because a healthy cluster must serve.
             scene.stop.fetch_or(now_ms >= healed_ms + HEALTHY_MS, Ordering::Relaxed);
+            let is_due = self.progress.as_ref().is_some_and(|it| it.is_past_recovery(now_ms));
+            scene.recovered.fetch_or(is_due && !scene.goes_on(), Ordering::Relaxed);
             if let Some(result) = slot.lock().unwrap_or_else(PoisonError::into_inner).take() {
                 let audit = result?;
                 if audit.converged_after > Duration::from_millis(CONVERGED_MS) {
@@ -444,7 +447,7 @@ impl World<'_> {
     fn judge_progress(&mut self, scene: &Scene, now_ms: u64) -> Result<(), String> {
         let Some(progress) = &mut self.progress else { return Ok(()) };
         progress.look(now_ms, self.nemesis.condition(), self.observer.leader())?;
-        if scene.goes_on() {
+        if scene.is_probed() {
             progress.judge_writes(now_ms, &self.acknowledged.times_ms())?;
         }
         Ok(())

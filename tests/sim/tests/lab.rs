@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvd_kit::settings;
-use kvd_sim::batch::Runner;
+use kvd_sim::batch::{Runner, Script};
 use turmoil::{Builder, net::TcpListener, net::TcpStream};
 
 #[test]
@@ -12,7 +12,7 @@ fn every_drill_keeps_its_limits() {
     let mut failures = Vec::new();
     for name in kvd_sim::drill::names() {
         for seed in settings::seeds(3) {
-            match runner.drill(name, seed) {
+            match runner.play(Script::Drill(name), seed) {
                 Ok(measured) => eprintln!("{name}, seed {seed}: {measured}"),
                 Err(exceeded) => failures.push(exceeded),
             }

@@ -166,3 +166,18 @@ fn no_ballast_where_there_is_no_room_for_it() {
     assert_eq!(watch.poll(second(1)).unwrap(), None);
     assert_eq!((watch.level(), watch.ballast_bytes()), (Level::Plenty, 0));
 }
+
+/// A member that misses this news refuses entries for ever.
+#[test]
+fn room_is_reported_although_the_ballast_cannot_grow() {
+    let disk = crate::fs::SimDisk::new();
+    disk.set_free(0);
+    let watch =
+        SpaceWatch::new(Arc::new(disk.clone()), "ballast".into(), one_threshold(), second(1))
+            .unwrap();
+    watch.poll(second(1)).unwrap();
+    assert_eq!(watch.level(), Level::Critical);
+    disk.set_free(64 * MIB);
+    disk.fail(&[crate::fs::Operation::Open], "ballast", 1, io::ErrorKind::Other);
+    assert_eq!((watch.poll(second(2)).unwrap(), watch.ballast_bytes()), (Some(Level::Plenty), 0));
+}

@@ -61,6 +61,8 @@ pub struct Scene {
     pub begun: signal::Sender<bool>,
     /// Set when clients must send no new requests.
     pub stop: Arc<AtomicBool>,
+    /// Set when the cluster has had all the time that it may need to recover. The probes write until then.
+    pub recovered: Arc<AtomicBool>,
     /// Set when everything must end, witnesses included.
     pub over: Arc<AtomicBool>,
 }
@@ -70,6 +72,12 @@ impl Scene {
     #[must_use]
     pub fn goes_on(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Whether the probes write, and progress is judged.
+    #[must_use]
+    pub fn is_probed(&self) -> bool {
+        !self.recovered.load(Ordering::Relaxed)
     }
 
     /// Whether everything must end, witnesses included.

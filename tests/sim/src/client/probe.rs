@@ -33,11 +33,11 @@ impl Acknowledged {
     }
 }
 
-/// Writes until told to stop.
+/// Writes until the limit for recovery has passed after the last repair.
 pub async fn work(scene: Scene, acknowledged: Acknowledged) {
     let connections = Asker::at(&scene, PROBES, 0);
     let (mut probes, mut number) = (JoinSet::new(), PROBES);
-    while scene.goes_on() {
+    while scene.is_probed() {
         for at in 0..scene.members.len() {
             number += 1;
             let (mut asker, acknowledged) = (connections.share(number, at), acknowledged.clone());

@@ -11,7 +11,8 @@ use kvd_core::view::Access;
 use kvd_member::handover::Reason;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::kv_client::KvClient;
-use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvd_proto::insight::SurveyRequest;
+use kvd_proto::insight::insight_client::InsightClient;
 use kvd_sim::machine::{CLIENT_PORT, Machine, id};
 use kvd_sim::net::channel;
 use tokio::sync::oneshot;
@@ -19,10 +20,22 @@ use tonic::Status;
 
 use super::scene::{NAMES, Scene, serves, view};
 
+scenes![
+    no_request_of_a_follower_fails_when_the_leader_dies,
+    writes_on_a_dead_connection_are_applied_once,
+    a_late_copy_of_a_write_is_not_appended,
+    a_snapshot_does_not_prove_that_a_write_is_absent,
+    a_slow_member_leaves_elections_to_a_healthy_one,
+    a_slow_member_leads_while_it_alone_has_the_last_write,
+    each_leader_has_the_reason_for_which_it_came,
+];
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Every put of this key has the same bytes, and its version counts how many were applied.
 const COUNTER: &str = "counter";
+
+const NOT_ONCE: &str = "a put was not applied exactly once";
 
 /// The leader, and its two followers.
 fn roles(scene: &mut Scene) -> [usize; 3] {
@@ -83,14 +96,6 @@ async fn put_and_read(member: usize, stop: &AtomicBool) -> Result<i64, Status> {
     }
 }
 
-fn move_leader(scene: &mut Scene, from: usize, to: usize) -> Result<(), Status> {
-    scene.ask(async move {
-        let mut client = MaintenanceClient::new(channel(NAMES[from], CLIENT_PORT));
-        client.move_leader(pb::MoveLeaderRequest { target_id: id(to).0 }).await.map(drop)
-    })
-}
-
-#[test]
 fn no_request_of_a_follower_fails_when_the_leader_dies() {
     let mut scene = Scene::new(41);
     let mut acknowledged = 0;
@@ -107,7 +112,6 @@ fn no_request_of_a_follower_fails_when_the_leader_dies() {
 }
 
 /// turmoil repeats no lost packet, so a short loss kills the established connections without a sign.
-#[test]
 fn writes_on_a_dead_connection_are_applied_once() {
     let mut scene = Scene::new(42);
     let [leader, follower, _] = roles(&mut scene);
@@ -118,12 +122,11 @@ fn writes_on_a_dead_connection_are_applied_once() {
     scene.sim.repair_oneway(NAMES[leader], NAMES[follower]);
     scene.pass(2 * SECOND);
     let acknowledged = clients.end(&mut scene).expect("no request fails");
-    assert_eq!(applied_puts(&scene.machines[follower]), acknowledged);
+    assert_eq!(applied_puts(&scene.machines[follower]), acknowledged, "{NOT_ONCE}");
     assert_eq!(scene.leader(), leader);
 }
 
 /// The first copy of the write arrives when its addressee leads again, in a later term.
-#[test]
 fn a_late_copy_of_a_write_is_not_appended() {
     let mut scene = Scene::new(43);
     scene.pause(true);
@@ -132,16 +135,15 @@ fn a_late_copy_of_a_write_is_not_appended() {
     scene.sim.hold(NAMES[leader], NAMES[follower]);
     let client = Clients::once(&mut scene, follower);
     scene.pass(Duration::from_millis(100));
-    move_leader(&mut scene, leader, other).expect("it is healthy");
+    scene.move_leader(leader, id(other).0).expect("it is healthy");
     client.end(&mut scene).expect("the next leader takes it");
-    move_leader(&mut scene, other, leader).expect("it is healthy");
+    scene.move_leader(other, id(leader).0).expect("it is healthy");
     scene.sim.release(NAMES[leader], NAMES[follower]);
     scene.pass(SECOND);
-    assert_eq!(applied_puts(&scene.machines[leader]), 2);
+    assert_eq!(applied_puts(&scene.machines[leader]), 2, "{NOT_ONCE}");
 }
 
 /// The follower never sees the entry of its write, because it gets a snapshot from the next leader.
-#[test]
 fn a_snapshot_does_not_prove_that_a_write_is_absent() {
     let mut scene = Scene::with_tick(44, 1);
     let [leader, follower, other] = roles(&mut scene);
@@ -151,7 +153,7 @@ fn a_snapshot_does_not_prove_that_a_write_is_absent() {
     scene.sim.hold(NAMES[follower], NAMES[leader]);
     scene.sim.hold(NAMES[follower], NAMES[other]);
     scene.distance(follower, Duration::from_millis(1));
-    move_leader(&mut scene, leader, other).expect("it is healthy");
+    scene.move_leader(leader, id(other).0).expect("it is healthy");
     for _ in 0..3 {
         scene.ask(async move {
             let client = KvClient::new(channel(NAMES[other], CLIENT_PORT));
@@ -167,7 +169,7 @@ fn a_snapshot_does_not_prove_that_a_write_is_absent() {
     scene.until("it took the state", |machines| installs(&machines[follower]) == Some(1));
     scene.put(other).expect("two of three");
     let unknown = client.end(&mut scene);
-    assert_eq!(applied_puts(&scene.machines[other]), 1);
+    assert_eq!(applied_puts(&scene.machines[other]), 1, "{NOT_ONCE}");
     assert!(unknown.is_err(), "no member could tell the outcome");
 }
 
@@ -182,7 +184,6 @@ fn slow_down(scene: &mut Scene, member: usize) {
     scene.until("all know", |machines| machines.iter().all(|it| is_named_slow(it, member)));
 }
 
-#[test]
 fn a_slow_member_leaves_elections_to_a_healthy_one() {
     // Members stand in the order of their ids, so each of the two is the slow one once.
     for slow in 1..=2 {
@@ -190,14 +191,13 @@ fn a_slow_member_leaves_elections_to_a_healthy_one() {
         scene.pause(true);
         let roles = roles(&mut scene);
         slow_down(&mut scene, roles[slow]);
-        assert!(move_leader(&mut scene, roles[0], roles[slow]).is_err(), "it would hand back");
+        assert!(scene.move_leader(roles[0], id(roles[slow]).0).is_err(), "it would hand back");
         scene.end(roles[0], None);
         scene.until("one leads", |machines| roles[1..].iter().any(|at| machines[*at].leads()));
-        assert!(!scene.machines[roles[slow]].leads());
+        assert!(!scene.machines[roles[slow]].leads(), "the slow member was elected");
     }
 }
 
-#[test]
 fn a_slow_member_leads_while_it_alone_has_the_last_write() {
     let mut scene = Scene::new(46);
     scene.pause(true);
@@ -211,4 +211,51 @@ fn a_slow_member_leads_while_it_alone_has_the_last_write() {
     scene.pass(SECOND);
     let record = scene.machines[behind].node().expect("it runs").handovers();
     assert_eq!(record.last.map(|it| (it.from, it.reason)), Some((id(slow), Reason::DiskSlow)));
+}
+
+/// The reason that a member reports for the first leader after this term.
+fn reason_after(scene: &mut Scene, asked: usize, term: u64) -> String {
+    let survey = scene.ask(async move {
+        InsightClient::new(channel(NAMES[asked], CLIENT_PORT)).survey(SurveyRequest {}).await
+    });
+    let all = survey.expect("it runs").into_inner().leaderships;
+    all.into_iter().rfind(|it| it.term > term).expect("a later leader").reason
+}
+
+/// Each cause comes soon after the election that the previous one brought about.
+fn each_leader_has_the_reason_for_which_it_came() {
+    let mut scene = Scene::new(47);
+    scene.pause(true);
+    assert_eq!(reason_after(&mut scene, 0, 0), "the first election");
+    let elected = |scene: &mut Scene, former: usize, calm_ms: u64| {
+        let others = move || (0..NAMES.len()).filter(move |at| *at != former);
+        scene.until("another leads", |machines| others().any(|at| machines[at].leads()));
+        scene.pass(Duration::from_millis(calm_ms));
+        let leader = others().find(|at| scene.machines[*at].leads()).expect("it still leads");
+        scene.put(leader).expect("two of three");
+        (leader, scene.machines[leader].node().expect("it runs").header().term.0)
+    };
+    for calm_ms in [0, 20, 100, 400] {
+        let [first, next, _] = roles(&mut scene);
+        let first_term = scene.machines[first].node().expect("it runs").header().term.0;
+        scene.move_leader(first, id(next).0).expect("it is healthy");
+        let (silent, silent_term) = elected(&mut scene, first, calm_ms);
+        let others = || (0..NAMES.len()).filter(|at| *at != silent).map(|at| NAMES[at]);
+        others().for_each(|other| scene.sim.hold(NAMES[silent], other));
+        let (killed, killed_term) = elected(&mut scene, silent, calm_ms);
+        others().for_each(|other| scene.sim.release(NAMES[silent], other));
+        scene.kill(killed);
+        let (last, _) = elected(&mut scene, killed, 1000);
+        let told =
+            [first_term, silent_term, killed_term].map(|it| reason_after(&mut scene, last, it));
+        let expected = [
+            "the previous leader handed over on request",
+            "no leader was heard for an election timeout",
+            "the previous leader's process ended",
+        ];
+        assert_eq!(told, expected, "after {calm_ms} ms");
+        scene.start(killed);
+        scene.until("all serve", |machines| machines.iter().all(serves));
+        scene.pass(SECOND);
+    }
 }

@@ -21,8 +21,14 @@ use tonic::Status;
 
 use super::scene::{FORGED, NAMES, Scene, is_fenced, serves, view};
 
-/// Real time that a scene here may take.
-const STUCK: Duration = Duration::from_secs(120);
+scenes![
+    a_fenced_leader_looks_for_no_due_leases,
+    who_waits_for_a_lock_asks_again_without_a_leader,
+    the_log_waits_for_a_state_that_is_on_its_way,
+    one_that_is_to_move_is_reached_until_it_does,
+    a_leader_that_is_cut_off_renews_no_lease,
+    a_lease_that_is_due_while_leadership_is_in_doubt_ends_right_afterwards,
+];
 
 fn others_than(member: usize) -> impl Iterator<Item = usize> {
     (0..NAMES.len()).filter(move |other| *other != member)
@@ -30,16 +36,7 @@ fn others_than(member: usize) -> impl Iterator<Item = usize> {
 
 /// A leader finds that its state differs while leases expire constantly, and no member can take leadership over at
 /// once. Its wrong state must not end leases, and the search for due leases must not loop forever.
-#[test]
 fn a_fenced_leader_looks_for_no_due_leases() {
-    // An endless loop would stop simulated time.
-    let (done, is_done) = std::sync::mpsc::channel::<()>();
-    std::thread::spawn(move || {
-        if is_done.recv_timeout(STUCK) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            eprintln!("time stands still");
-            std::process::abort();
-        }
-    });
     let mut scene = Scene::new(14);
     let victim = scene.leader();
     let stop = Arc::new(AtomicBool::new(false));
@@ -65,7 +62,6 @@ fn a_fenced_leader_looks_for_no_due_leases() {
     scene.restart(victim, None);
     scene.write_some();
     scene.ensure_all_is_well();
-    drop(done);
 }
 
 /// Waits for the lock `l` at a member; returns the outcome.
@@ -94,7 +90,6 @@ fn has(machine: &Machine, key: &'static str) -> bool {
 
 /// Both other members die just when a lock becomes free. The next client in line must ask whose turn it is, and no
 /// member can tell. It asks until there is a leader.
-#[test]
 fn who_waits_for_a_lock_asks_again_without_a_leader() {
     let mut scene = Scene::new(15);
     let at = (scene.leader() + 1) % NAMES.len();
@@ -154,7 +149,6 @@ fn write_at(scene: &mut Scene, member: usize) {
 
 /// A member has received a state, but its leader does not learn of that for so long that the log from there on would
 /// have been dropped several times. The leader keeps this log, so that no second state is needed.
-#[test]
 fn the_log_waits_for_a_state_that_is_on_its_way() {
     // With steps of a millisecond, no answer arrives within the step in which it is sent.
     let mut scene = Scene::with_tick(16, 1);
@@ -184,7 +178,6 @@ fn the_log_waits_for_a_state_that_is_on_its_way() {
 
 /// The new peer URL is known before the member listens there. The others connect to the old one again, if the member
 /// restarts before it moves.
-#[test]
 fn one_that_is_to_move_is_reached_until_it_does() {
     let mut scene = Scene::new(32);
     scene.pause(true);
@@ -207,7 +200,6 @@ fn one_that_is_to_move_is_reached_until_it_does() {
 }
 
 /// A lease that an entry has just renewed needs no further entry, but a quorum must still confirm the leader.
-#[test]
 fn a_leader_that_is_cut_off_renews_no_lease() {
     let mut scene = Scene::new(15);
     let leader = scene.leader();
@@ -223,5 +215,37 @@ fn a_leader_that_is_cut_off_renews_no_lease() {
     for other in others_than(leader) {
         scene.sim.partition(NAMES[leader], NAMES[other]);
     }
-    assert_eq!(scene.ask(async move { renew().await }), None);
+    assert_eq!(scene.ask(async move { renew().await }), None, "renewed without a quorum");
+}
+
+/// No quorum confirms the leader just when a lease is due. The lease must end as soon as one does.
+fn a_lease_that_is_due_while_leadership_is_in_doubt_ends_right_afterwards() {
+    let mut scene = Scene::new(17);
+    scene.pause(true);
+    let leader = scene.leader();
+    let grant = |scene: &mut Scene, id: i64| {
+        let granted = scene.ask(async move {
+            let channel = channel(NAMES[leader], CLIENT_PORT);
+            let grant = pb::LeaseGrantRequest { ttl: 2, id };
+            LeaseClient::new(channel.clone()).lease_grant(grant).await?;
+            let put = pb::PutRequest { key: "leased".into(), lease: id, ..Default::default() };
+            KvClient::new(channel).put(put).await
+        });
+        granted.expect("all are well");
+    };
+    let time_until_it_ends = |scene: &mut Scene| {
+        let begun = scene.sim.elapsed();
+        scene.until("the lease ends", |machines| !has(&machines[leader], "leased"));
+        scene.sim.elapsed() - begun
+    };
+    grant(&mut scene, 1);
+    let lifetime = time_until_it_ends(&mut scene);
+    grant(&mut scene, 2);
+    scene.pass(lifetime - Duration::from_millis(100));
+    let links = [(0, 1), (0, 2), (1, 2)].map(|(one, other)| (NAMES[one], NAMES[other]));
+    links.iter().for_each(|(one, other)| scene.sim.hold(*one, *other));
+    scene.pass(Duration::from_millis(700));
+    links.iter().for_each(|(one, other)| scene.sim.release(*one, *other));
+    let late = time_until_it_ends(&mut scene);
+    assert!(late < Duration::from_millis(1500), "the lease ended {late:?} after the doubt");
 }

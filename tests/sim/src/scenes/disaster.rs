@@ -10,6 +10,16 @@ use kvd_sim::net::channel;
 
 use super::scene::{NAMES, Scene, serves, view};
 
+scenes![
+    an_acknowledged_write_outlives_a_blackout,
+    a_member_starts_with_a_torn_frame,
+    a_cluster_begins_anew_with_a_snapshot,
+    who_was_forgotten_stays_out_of_the_new_cluster,
+    the_member_that_is_left_goes_on_alone,
+    old_members_that_return_together_take_no_write,
+    a_member_with_a_longer_history_follows_nobody,
+];
+
 /// By how much a restore raises the revision.
 const SKIPPED: i64 = 1_000_000_000;
 
@@ -37,7 +47,6 @@ fn revision(scene: &Scene, member: usize) -> Option<Revision> {
 
 /// The power fails on all machines right after a write was acknowledged. Their disks are slow, so a write that was not
 /// synced before would be lost.
-#[test]
 fn an_acknowledged_write_outlives_a_blackout() {
     let mut scene = Scene::new(22);
     scene.pause(true);
@@ -61,7 +70,6 @@ fn an_acknowledged_write_outlives_a_blackout() {
 }
 
 /// The power fails while a follower syncs a frame of many sectors, so only some of them reach its disk.
-#[test]
 fn a_member_starts_with_a_torn_frame() {
     let mut scene = Scene::new(23);
     scene.pause(true);
@@ -79,7 +87,6 @@ fn a_member_starts_with_a_torn_frame() {
 }
 
 /// All members start with the same state, whenever the power fails.
-#[test]
 fn a_cluster_begins_anew_with_a_snapshot() {
     let (mut scene, snapshot) = with_snapshot(20);
     for member in 0..NAMES.len() {
@@ -101,7 +108,6 @@ fn a_cluster_begins_anew_with_a_snapshot() {
 
 /// One member's old data directory was not replaced, and it comes back: it has writes that the new cluster lacks. It
 /// stays out until it is restored from the snapshot too.
-#[test]
 fn who_was_forgotten_stays_out_of_the_new_cluster() {
     let (mut scene, snapshot) = with_snapshot(21);
     let forgotten = scene.leader();
@@ -133,7 +139,6 @@ fn who_was_forgotten_stays_out_of_the_new_cluster() {
 
 /// Two of three members are gone for good: the third continues alone with all its data, even after a power cut
 /// meanwhile, and returning old members are told to leave.
-#[test]
 fn the_member_that_is_left_goes_on_alone() {
     let mut scene = Scene::new(22);
     let left = (scene.leader() + 1) % NAMES.len();
@@ -166,7 +171,6 @@ fn the_member_that_is_left_goes_on_alone() {
 }
 
 /// Old members that return together find the member that continued alone, and end before they accept a write.
-#[test]
 fn old_members_that_return_together_take_no_write() {
     let mut scene = Scene::new(23);
     let left = scene.leader();
@@ -198,7 +202,6 @@ fn old_members_that_return_together_take_no_write() {
 
 /// An old copy of one member and another that was away form a majority without the leader, and lack writes that it had
 /// acknowledged. When the leader comes back, it keeps its history and does not mix it with the other.
-#[test]
 fn a_member_with_a_longer_history_follows_nobody() {
     let mut scene = Scene::new(24);
     let longer = scene.leader();

@@ -5,13 +5,25 @@ use std::time::Duration;
 
 use kvd_core::command::AlarmKind;
 use kvd_core::ids::MemberId;
-use kvd_proto::etcdserverpb as pb;
-use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvd_sim::machine::{CLIENT_PORT, Machine, id};
-use kvd_sim::net::channel;
+use kvd_sim::machine::{Machine, id};
 use tonic::Code;
 
 use super::scene::{FORGED, NAMES, Scene, ensure_refused, is_fenced, names, serves, view, watch};
+
+scenes![
+    a_follower_that_diverged_is_rebuilt,
+    a_leader_that_diverged_hands_over_and_is_rebuilt,
+    who_cannot_hand_over_at_once_does_later,
+    a_rebuild_survives_power_cuts,
+    a_member_that_diverges_again_and_again_stays_out,
+    without_a_majority_the_alarm_stops_all_writes,
+    two_that_differ_wait_for_the_third,
+    two_that_differ_do_not_wait_for_ever,
+    a_disputed_state_is_not_taken,
+    who_comes_late_is_given_a_state,
+    nobody_is_accused_of_living,
+    a_rebuild_is_forgotten_after_long_agreement,
+];
 
 /// Makes a member's state differ. The others must find and report it, it must stop serving, and then recover their
 /// state.
@@ -41,7 +53,6 @@ fn is_found_and_rebuilt(scene: &mut Scene, victim: usize) {
     scene.until("it serves again", |machines| serves(&machines[victim]));
 }
 
-#[test]
 fn a_follower_that_diverged_is_rebuilt() {
     let mut scene = Scene::new(1);
     let victim = (scene.leader() + 1) % NAMES.len();
@@ -50,7 +61,6 @@ fn a_follower_that_diverged_is_rebuilt() {
     scene.ensure_all_is_well();
 }
 
-#[test]
 fn a_leader_that_diverged_hands_over_and_is_rebuilt() {
     let mut scene = Scene::new(2);
     let victim = scene.leader();
@@ -61,7 +71,6 @@ fn a_leader_that_diverged_hands_over_and_is_rebuilt() {
 
 /// A member becomes the leader just as it learns that its state is wrong, and does not yet know a member to hand
 /// leadership to. It must not keep leadership, because a leader that does not serve stops all writes.
-#[test]
 fn who_cannot_hand_over_at_once_does_later() {
     let leads_fenced = |round: u64| {
         let mut scene = Scene::new(5);
@@ -75,10 +84,7 @@ fn who_cannot_hand_over_at_once_does_later() {
         scene.pass(Duration::from_millis(25 * round));
         // No answer reaches it before it learns of its state.
         scene.distance(victim, Duration::from_millis(40));
-        let _too_late = scene.ask(async move {
-            let mut client = MaintenanceClient::new(channel(NAMES[leader], CLIENT_PORT));
-            client.move_leader(pb::MoveLeaderRequest { target_id: id(victim).0 }).await
-        });
+        let _too_late = scene.move_leader(leader, id(victim).0);
         scene.until("it knows", |machines| is_fenced(&machines[victim]));
         scene.distance(victim, Duration::from_millis(1));
         scene.pause(false);
@@ -93,7 +99,6 @@ fn who_cannot_hand_over_at_once_does_later() {
 }
 
 /// The power fails during the rebuild: it starts again, and the wrong state is never used.
-#[test]
 fn a_rebuild_survives_power_cuts() {
     let mut scene = Scene::new(3);
     let victim = (scene.leader() + 1) % NAMES.len();
@@ -110,7 +115,6 @@ fn a_rebuild_survives_power_cuts() {
     scene.ensure_all_is_well();
 }
 
-#[test]
 fn a_member_that_diverges_again_and_again_stays_out() {
     let mut scene = Scene::new(4);
     let victim = (scene.leader() + 1) % NAMES.len();
@@ -131,7 +135,6 @@ fn a_member_that_diverges_again_and_again_stays_out() {
 }
 
 /// Three different states: no member knows which is right, so none is rebuilt, and all writes stop.
-#[test]
 fn without_a_majority_the_alarm_stops_all_writes() {
     let mut scene = Scene::new(5);
     let leader = scene.leader();
@@ -159,7 +162,6 @@ fn without_a_majority_the_alarm_stops_all_writes() {
 }
 
 /// Two members differ, and only the third can tell which is wrong: it decides when it comes back.
-#[test]
 fn two_that_differ_wait_for_the_third() {
     let mut scene = Scene::new(6);
     let leader = scene.leader();
@@ -178,7 +180,6 @@ fn two_that_differ_wait_for_the_third() {
 }
 
 /// The same, but the third stays away for long: writes stop until it returns, rather than continue with a wrong state.
-#[test]
 fn two_that_differ_do_not_wait_for_ever() {
     let mut scene = Scene::new(7);
     let leader = scene.leader();
@@ -204,7 +205,6 @@ fn two_that_differ_do_not_wait_for_ever() {
 
 /// A leader and a follower differ, and the third needs a state. If it took the leader's, that would become the
 /// majority's, and a correct member would be rebuilt into the wrong state.
-#[test]
 fn a_disputed_state_is_not_taken() {
     let mut scene = Scene::new(9);
     let leader = scene.leader();
@@ -233,7 +233,6 @@ fn a_disputed_state_is_not_taken() {
 
 /// A founder that starts after the beginning of the log was dropped has no state, and knows only the founding members.
 /// It asks them before it takes a state.
-#[test]
 fn who_comes_late_is_given_a_state() {
     let mut scene = Scene::without(13, 2);
     for _ in 0..10 {
@@ -249,7 +248,6 @@ fn who_comes_late_is_given_a_state() {
 }
 
 /// Restarts, power cuts, snapshots to members that were away, deletes, leases and compactions all lead to equal states.
-#[test]
 fn nobody_is_accused_of_living() {
     let mut snapshots = 0;
     for seed in 10..12 {
@@ -281,7 +279,6 @@ fn nobody_is_accused_of_living() {
 }
 
 /// After ten minutes of agreement, a rebuilt member may be rebuilt as often again.
-#[test]
 fn a_rebuild_is_forgotten_after_long_agreement() {
     let mut scene = Scene::with_tick(8, 50);
     let victim = (scene.leader() + 1) % NAMES.len();

@@ -12,6 +12,8 @@ use tonic::transport::Channel;
 
 use super::scene::{NAMES, Scene};
 
+scenes![a_write_overtakes_the_backlog_of_another_connection_or_kind,];
+
 /// Writes that the greedy client sends at once.
 const BURST: usize = 1200;
 
@@ -22,7 +24,6 @@ async fn put(channel: Channel, key: String) -> i64 {
     answer.into_inner().header.expect("a header").revision
 }
 
-#[test]
 fn a_write_overtakes_the_backlog_of_another_connection_or_kind() {
     let mut scene = Scene::new(3);
     let leader = scene.leader();

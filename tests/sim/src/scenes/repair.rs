@@ -6,6 +6,16 @@ use kvd_sim::machine::{Leaves, Machine};
 
 use super::scene::{NAMES, Scene, serves, view};
 
+scenes![
+    a_member_returns_in_a_newer_term,
+    a_member_repairs_a_rotten_end,
+    a_member_waits_for_a_quorum_without_it,
+    a_member_does_not_count_while_it_waits,
+    a_member_returns_only_once_it_has_caught_up,
+    a_repair_continues_after_each_power_cut,
+    the_only_intact_member_can_go_on_alone,
+];
+
 /// Long enough for several elections.
 const WHILE: Duration = Duration::from_secs(5);
 
@@ -29,7 +39,6 @@ fn term(scene: &Scene, member: usize) -> u64 {
 }
 
 /// The leader moves once, and clients of the others get no error.
-#[test]
 fn a_member_returns_in_a_newer_term() {
     let (mut scene, [leader, victim, third]) = three(40);
     let before = term(&scene, leader);
@@ -42,12 +51,12 @@ fn a_member_returns_in_a_newer_term() {
         assert!(scene.sim.elapsed() < 4 * WHILE, "it is not repaired");
     }
     scene.pass(WHILE);
-    assert_eq!((term(&scene, victim), scene.machines[victim].repairs()), (before + 1, 1));
+    assert_eq!(term(&scene, victim), before + 1, "it did not return in the next term");
+    assert_eq!(scene.machines[victim].repairs(), 1);
     scene.ensure_all_is_well();
 }
 
 /// A flipped bit in the last frames must not be taken for a torn write, because the member has acknowledged them.
-#[test]
 fn a_member_repairs_a_rotten_end() {
     let (mut scene, _) = three(39);
     scene.pause(true);
@@ -60,13 +69,16 @@ fn a_member_repairs_a_rotten_end() {
         assert!(scene.machines[victim].rot_newest(seed));
         scene.start(victim);
         scene.until("all serve", |machines| machines.iter().all(serves));
-        assert_eq!(scene.machines[victim].repairs(), before + 1, "seed {seed}");
+        assert_eq!(
+            scene.machines[victim].repairs(),
+            before + 1,
+            "rot was not repaired, seed {seed}"
+        );
     }
     scene.ensure_all_is_well();
 }
 
 /// Only the leader and the damaged member had the last writes. With the member that lacks them, it would be a quorum.
-#[test]
 fn a_member_waits_for_a_quorum_without_it() {
     let (mut scene, [leader, victim, away]) = three(41);
     scene.end(away, None);
@@ -86,7 +98,6 @@ fn a_member_waits_for_a_quorum_without_it() {
 }
 
 /// A leader that is cut off from the third member can commit only with the damaged one, which must not count.
-#[test]
 fn a_member_does_not_count_while_it_waits() {
     let (mut scene, [leader, victim, third]) = three(42);
     scene.pause(true);
@@ -99,7 +110,6 @@ fn a_member_does_not_count_while_it_waits() {
     scene.ensure_all_is_well();
 }
 
-#[test]
 fn a_member_returns_only_once_it_has_caught_up() {
     let (mut scene, [leader, victim, third]) = three(43);
     damage(&mut scene, victim);
@@ -114,7 +124,6 @@ fn a_member_returns_only_once_it_has_caught_up() {
 }
 
 /// The power fails later and later, until the repair is complete. The leader moves only once.
-#[test]
 fn a_repair_continues_after_each_power_cut() {
     let (mut scene, [leader, victim, _]) = three(44);
     scene.pause(true);
@@ -132,7 +141,6 @@ fn a_repair_continues_after_each_power_cut() {
 }
 
 /// Members that wait respond, but they are no quorum that `--force-new-cluster` must respect.
-#[test]
 fn the_only_intact_member_can_go_on_alone() {
     let (mut scene, [left, one, other]) = three(45);
     scene.pause(true);

@@ -33,6 +33,18 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Entries between two samples of a state.
 const SAMPLE_ENTRIES: u64 = 8;
 
+const FLAGS: Flags = Flags {
+    members: NAMES.len(),
+    election_ms: 500,
+    heartbeat_ms: 50,
+    snapshot_count: 30,
+    sync_ms: 4,
+    progress_ms: 600_000,
+    sample_entries: SAMPLE_ENTRIES,
+    compare_ms: 300,
+    encrypted: false,
+};
+
 /// Error of a member whose state differs.
 const DIVERGED: &str = "the state of this member differs from the majority's";
 
@@ -70,11 +82,6 @@ impl Scene {
     }
 
     fn prepare(seed: u64, tick_ms: u64) -> Self {
-        super::put_in_mutant();
-        static LOG: std::sync::Once = std::sync::Once::new();
-        if std::env::var_os("KVD_LOG").is_some() {
-            LOG.call_once(kvd_sim::log::to_stderr);
-        }
         let mut sim = Builder::new()
             .rng_seed(seed)
             .enable_random_order()
@@ -84,19 +91,8 @@ impl Scene {
             .max_message_latency(Duration::from_millis(5))
             .simulation_duration(Duration::from_secs(3600))
             .build();
-        let flags = Flags {
-            members: NAMES.len(),
-            election_ms: 500,
-            heartbeat_ms: 50,
-            snapshot_count: 30,
-            sync_ms: 4,
-            progress_ms: 600_000,
-            sample_entries: SAMPLE_ENTRIES,
-            compare_ms: 300,
-            encrypted: false,
-        };
         let machines: Vec<Machine> = (0..NAMES.len())
-            .map(|index| Machine::new(index, flags, Gained::default(), seed + 100))
+            .map(|index| Machine::new(index, FLAGS, Gained::default(), seed + 100))
             .collect();
         machines.iter().for_each(|machine| machine.start_in(&mut sim));
         let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
@@ -152,8 +148,16 @@ impl Scene {
         self.machines[member].crash(power_fails);
     }
 
+    /// Ends a member's process, while its host goes on and refuses connections.
+    pub(super) fn kill(&mut self, member: usize) {
+        self.end(member, None);
+        self.machines[member].set_idle(true);
+        self.sim.bounce(NAMES[member]);
+    }
+
     /// Starts a member that has ended.
     pub(super) fn start(&mut self, member: usize) {
+        self.machines[member].set_idle(false);
         self.sim.bounce(NAMES[member]);
     }
 
@@ -161,6 +165,22 @@ impl Scene {
     pub(super) fn restart(&mut self, member: usize, power_fails: Option<u64>) {
         self.end(member, power_fails);
         self.start(member);
+    }
+
+    /// Starts a fourth member, which must have been added; returns its index.
+    pub(super) fn add_machine(&mut self) -> usize {
+        let machine = Machine::new(NAMES.len(), FLAGS, Gained::default(), 0);
+        machine.start_in(&mut self.sim);
+        self.machines.push(machine);
+        NAMES.len()
+    }
+
+    /// Asks the leader to hand over to the member with this id.
+    pub(super) fn move_leader(&mut self, leader: usize, target_id: u64) -> Result<(), Status> {
+        self.ask(async move {
+            let mut client = MaintenanceClient::new(channel(NAMES[leader], CLIENT_PORT));
+            client.move_leader(pb::MoveLeaderRequest { target_id }).await.map(drop)
+        })
     }
 
     /// The leader, by the members' own reports; their clocks stand still between two steps.

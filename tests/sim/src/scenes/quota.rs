@@ -15,7 +15,9 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::scene::{NAMES, Scene, serves, view};
+use super::scene::{NAMES, Scene, serves, view};
+
+scenes![all_members_decide_alike, a_rate_is_the_same_through_any_members,];
 
 fn kv(member: usize) -> KvClient<Channel> {
     KvClient::new(channel(NAMES[member], CLIENT_PORT))
@@ -52,15 +54,14 @@ fn assert_keys(scene: &mut Scene, keys: u64) {
     let views = scene.machines.iter().map(|machine| view(machine).expect("it runs"));
     let usage: Vec<Usage> =
         views.filter_map(|view| view.quotas().all().next()).map(|quota| quota.usage).collect();
-    assert_eq!(usage, [usage[0]; 3]);
+    assert_eq!(usage, [usage[0]; 3], "the members count differently");
     // A record has 11 bytes, or 13 once revisions take two.
     assert!(
         usage[0].keys == keys && (11 * keys..=13 * keys).contains(&usage[0].bytes),
-        "{usage:?}"
+        "the usage is not that of one version of each key: {usage:?}"
     );
 }
 
-#[test]
 fn all_members_decide_alike() {
     let mut scene = Scene::new(1);
     scene.ask(async { put(kv(0), 0).await }).expect("there is no quota");
@@ -72,7 +73,7 @@ fn all_members_decide_alike() {
     assert_keys(&mut scene, 1);
 
     let raced = scene.ask(async { join_all((1..10).map(|key| put(kv(key % 3), key))).await });
-    assert_eq!(raced.iter().flatten().count(), 2, "{raced:?}");
+    assert_eq!(raced.iter().flatten().count(), 2, "racing writes passed the quota: {raced:?}");
     set(&mut scene, Limits { keys: Some(1), ..Limits::default() });
     overwrite_and_compact(&mut scene);
     assert_keys(&mut scene, 3);
@@ -85,7 +86,6 @@ fn all_members_decide_alike() {
     scene.ensure_all_is_well();
 }
 
-#[test]
 fn a_rate_is_the_same_through_any_members() {
     const RATE: u64 = 20;
     const SECONDS: u64 = 2;
@@ -101,7 +101,10 @@ fn a_rate_is_the_same_through_any_members() {
             join_all(writers).await.into_iter().sum::<u64>()
         });
         let most = RATE * (SECONDS + 1);
-        assert!((most - 3..=most + 1).contains(&admitted), "{admitted} through {members:?}");
+        assert!(
+            (most - 3..=most + 1).contains(&admitted),
+            "the rate admitted {admitted} through {members:?}"
+        );
     }
     scene.ensure_all_is_well();
 }

@@ -24,6 +24,16 @@ use kvd_storage::split_store::{FOLDER, SplitStore};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+scenes![
+    power_cuts_and_full_disks_lose_no_value,
+    a_flipped_bit_is_never_served_and_the_next_start_refuses_it,
+    a_state_is_kept_if_its_damage_has_passed,
+    a_lost_cut_or_exchanged_file_is_refused_at_the_start,
+    freeing_space_copies_only_the_file_with_garbage,
+    merged_values_lie_in_key_order,
+    the_format_is_a_promise,
+];
+
 const VALUE_BYTES: usize = 4000;
 
 /// A member without a cache, so that each read goes to its store.
@@ -37,7 +47,6 @@ struct Member {
 
 impl Member {
     fn new() -> Self {
-        crate::put_in_mutant();
         Self::open(SimDisk::new(), MemStore::new(), Vec::new()).expect("an empty store opens")
     }
 
@@ -204,7 +213,6 @@ fn step(
     Ok(())
 }
 
-#[test]
 fn power_cuts_and_full_disks_lose_no_value() {
     for seed in settings::seeds(40) {
         eprintln!("repeat with KVD_SEED={seed}");
@@ -236,7 +244,6 @@ fn power_cuts_and_full_disks_lose_no_value() {
     }
 }
 
-#[test]
 fn a_flipped_bit_is_never_served_and_the_next_start_refuses_it() {
     let whole = Member::with_files(1);
     let path = Path::new(FOLDER).join("1");
@@ -250,11 +257,10 @@ fn a_flipped_bit_is_never_served_and_the_next_start_refuses_it() {
             assert!(member.content().is_err(), "byte {byte}");
             opened = member.after_power_cut(byte);
         }
-        assert!(matches!(opened, Err(Fatal::Store(_))), "byte {byte}");
+        assert!(matches!(opened, Err(Fatal::Store(_))), "a start accepts the damaged byte {byte}");
     }
 }
 
-#[test]
 fn a_state_is_kept_if_its_damage_has_passed() {
     let (member, path) = (Member::with_files(1), Path::new(FOLDER).join("1"));
     member.disk.flip_bit(&path, 999).unwrap();
@@ -265,7 +271,6 @@ fn a_state_is_kept_if_its_damage_has_passed() {
     member.assert_whole();
 }
 
-#[test]
 fn a_lost_cut_or_exchanged_file_is_refused_at_the_start() {
     type Harm = fn(&SimDisk) -> std::io::Result<()>;
     let whole = Member::with_files(2);
@@ -283,7 +288,6 @@ fn a_lost_cut_or_exchanged_file_is_refused_at_the_start() {
     }
 }
 
-#[test]
 fn freeing_space_copies_only_the_file_with_garbage() {
     let mut member = Member::with_files(7);
     let (file_bytes, written) = (member.bytes_on_disk() / 7, member.disk.bytes_written());
@@ -296,7 +300,6 @@ fn freeing_space_copies_only_the_file_with_garbage() {
     member.assert_whole();
 }
 
-#[test]
 fn merged_values_lie_in_key_order() {
     let mut member = Member::with_files(0);
     for key in [5, 2, 7, 0, 3, 6, 1, 4] {
@@ -312,7 +315,6 @@ fn merged_values_lie_in_key_order() {
     assert!((0..8).map(noise).map(position).is_sorted());
 }
 
-#[test]
 fn the_format_is_a_promise() {
     let mut member = Member::with_files(0);
     member.apply(put(1, vec![7; VALUE_BYTES]));

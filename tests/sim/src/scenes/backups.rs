@@ -25,6 +25,8 @@ use tokio::time::{Instant, sleep};
 use self::cluster::{Clock, Committed, Line, MEMBERS};
 use self::store::{Access, Bucket, LISTING_LAG};
 
+scenes![a_restore_is_exact_or_refused,];
+
 /// Seeds in a default run.
 const SEEDS: u64 = 24;
 
@@ -290,20 +292,17 @@ fn run(seed: u64) -> Result<BTreeSet<String>> {
     })
 }
 
-#[test]
-fn a_restore_is_exact_or_refused() -> Result<()> {
-    super::put_in_mutant();
+fn a_restore_is_exact_or_refused() {
     let seeds: Vec<u64> = kvd_kit::settings::seeds(SEEDS).collect();
     let mut seen = BTreeSet::new();
     for seed in &seeds {
-        seen.extend(run(*seed)?);
+        seen.extend(run(*seed).unwrap_or_else(|error| panic!("{error:#}")));
     }
     let faults = FAULTS.map(|fault| format!("{fault:?}"));
     for event in faults.iter().map(String::as_str).chain(["gaps", "snapshots deleted"]) {
-        ensure!(
+        assert!(
             seen.contains(event) || (seeds.len() as u64) < SEEDS,
             "these seeds have no {event}"
         );
     }
-    Ok(())
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use super::scene::{NAMES, Scene};
 
+scenes![a_start_uses_the_reserve_and_without_one_waits_for_space,];
+
 fn start_behind_on_a_full_disk(scene: &mut Scene, member: usize) {
     scene.end(member, None);
     scene.write_some();
@@ -11,7 +13,6 @@ fn start_behind_on_a_full_disk(scene: &mut Scene, member: usize) {
     scene.start(member);
 }
 
-#[test]
 fn a_start_uses_the_reserve_and_without_one_waits_for_space() {
     let mut scene = Scene::new(41);
     let member = (scene.leader() + 1) % NAMES.len();

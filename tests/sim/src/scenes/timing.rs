@@ -4,6 +4,13 @@ use std::time::Duration;
 
 use super::scene::{NAMES, Scene, serves, view};
 
+scenes![
+    an_idle_cluster_of_distant_members_keeps_its_leader,
+    distant_members_elect_a_leader_that_stays,
+    members_that_all_start_again_elect_before_any_timeout,
+    a_follower_that_starts_again_causes_no_election,
+];
+
 /// The scenes' interval of heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(50);
 
@@ -11,7 +18,6 @@ const HEARTBEAT: Duration = Duration::from_millis(50);
 const DISTANT: Duration = Duration::from_millis(42);
 
 /// One slow moment makes heartbeats late. Afterwards a round trip takes almost one interval, or almost two.
-#[test]
 fn an_idle_cluster_of_distant_members_keeps_its_leader() {
     let mut scene = Scene::with_tick(31, 2);
     scene.pause(true);
@@ -29,7 +35,6 @@ fn an_idle_cluster_of_distant_members_keeps_its_leader() {
 }
 
 /// The new leader needs new connections, which take longer than the timeout of a heartbeat.
-#[test]
 fn distant_members_elect_a_leader_that_stays() {
     let mut scene = Scene::with_tick(34, 2);
     scene.pause(true);
@@ -48,7 +53,6 @@ fn distant_members_elect_a_leader_that_stays() {
 }
 
 /// No election timeout is shorter than three heartbeats.
-#[test]
 fn members_that_all_start_again_elect_before_any_timeout() {
     let mut scene = Scene::with_tick(32, 1);
     scene.pause(true);
@@ -61,7 +65,6 @@ fn members_that_all_start_again_elect_before_any_timeout() {
     scene.ensure_all_is_well();
 }
 
-#[test]
 fn a_follower_that_starts_again_causes_no_election() {
     let mut scene = Scene::new(33);
     scene.pause(true);

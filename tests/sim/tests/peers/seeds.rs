@@ -1,0 +1,85 @@
+//! Enough seeds that each kind of fault occurs, and the scenes in which much time passes.
+
+use kvd_sim::batch::{Script, in_parallel, is_long};
+
+/// Seeds in the batch.
+pub(super) const BATCH: u64 = 60;
+
+/// Events that must have happened in a batch; without them it proves nothing.
+const NEEDED: &[&str] = &[
+    "all disks slowed alike",
+    "blackouts",
+    "checkpoints lost",
+    "clock jumps",
+    "compactions applied",
+    "defragmentations",
+    "disks set back",
+    "cut links",
+    "failing disks",
+    "fast clocks",
+    "full disks",
+    "full quotas",
+    "kills",
+    "leader changes",
+    "leaders cut off",
+    "leaders held back",
+    "leaders that heard nothing",
+    "leases expired with keys",
+    "leases revoked with keys",
+    "links cut in one direction",
+    "links held back",
+    "logs repaired",
+    "lossy links",
+    "members cut off in one direction",
+    "members gone for good",
+    "members removed",
+    "members that joined",
+    "orderly stops",
+    "peer ports that swallowed calls",
+    "power cuts",
+    "power cuts in a checkpoint",
+    "power cuts in a sync",
+    "requests sent again and answered",
+    "requests without a right",
+    "restarts",
+    "rights taken",
+    "rights used",
+    "rotten bits",
+    "runs that served beside a lasting fault",
+    "slow disks",
+    "slow links",
+    "snapshots installed",
+    "snapshots sent",
+    "snapshots taken",
+    "stalled checkpoints",
+    "stalled logs",
+    "stops for a failed device",
+    "unknown outcomes that happened",
+    "watch events",
+    "watches ended by compaction",
+    "watches ended with their right",
+    "watches resumed",
+    "windows searched",
+    "wiped disks",
+    "witnesses ended by compaction",
+    "wrong reads",
+];
+
+#[test]
+fn every_kind_of_fault_loses_and_invents_nothing() {
+    let batch = super::runner(None).run_all(&(0..BATCH).collect::<Vec<_>>());
+    eprintln!("{}", batch.text());
+    assert!(batch.failures.is_empty(), "{} seeds failed, see above", batch.failures.len());
+    for what in NEEDED {
+        assert!(batch.coverage.of(what) > 0, "these seeds have no {what}");
+    }
+}
+
+#[test]
+fn the_long_scenes_pass() {
+    let names = super::runner(None).scenes().unwrap().into_iter().filter(|name| is_long(name));
+    let results = in_parallel(&names.collect::<Vec<_>>(), |name| {
+        super::runner(None).play(Script::Scene(name), 0)
+    });
+    assert!(!results.is_empty() && results.iter().all(Result::is_ok), "{results:#?}");
+}
