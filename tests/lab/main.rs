@@ -22,7 +22,6 @@ mod memory;
 mod memory_limit;
 mod migrate;
 mod network;
-mod operator;
 mod packages;
 mod powercut;
 mod rolling;

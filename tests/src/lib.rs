@@ -1,7 +1,6 @@
 //! Code that several tiers of the system tests share. `kvd-kit` starts the members; this library talks to them.
 //!
 //! - [`fault`]: causes faults of members, and checks that no write was lost.
-//! - [`operator`]: right and wrong steps of an operator while clients work.
 //! - [`script`]: transcripts of the etcd API, replayed on kvd or on a real etcd.
 //! - [`etcdctl`], [`etcd_client`]: other clients, against kvd or a real etcd.
 //! - [`manual`]: runs the commands in the manual's pages.
@@ -19,7 +18,6 @@ pub mod fault;
 pub mod http;
 pub mod manual;
 pub mod migration;
-pub mod operator;
 pub mod pki;
 pub mod process;
 pub mod raw;

@@ -5,6 +5,63 @@ use clap::ValueEnum;
 /// A kind of fault. Faults that are mixed begin in this order, and end in the opposite one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Fault {
+    // The steps of an operator.
+    /// Each member is stopped and started in turn.
+    Restart,
+    /// A member restarts with a list of only itself.
+    RestartWrongList,
+    /// A majority gets SIGSTOP, for less or more than an election timeout.
+    PauseMajority,
+    /// The same for all members.
+    PauseAll,
+    /// A new member joins, and then an old one is removed.
+    Replace,
+    /// The same by `kvctl member replace`.
+    ReplaceByKvctl,
+    /// Two members join, and are removed again.
+    Grow,
+    /// A learner joins, and is promoted.
+    LearnerPromote,
+    /// A learner joins, and is removed.
+    LearnerDrop,
+    /// A member gets another peer URL, and then moves there.
+    UrlUpdateFirst,
+    /// The same in the other order.
+    UrlMoveFirst,
+    /// A new member starts with a list that lacks a member.
+    JoinWrongList,
+    /// A new member starts as the founder of a cluster.
+    JoinAsNew,
+    /// A new member starts with another cluster's token.
+    JoinWrongToken,
+    /// A new member starts with another cluster's list.
+    JoinElsewhere,
+    /// A copy of a running member's data directory is started beside it.
+    DataCopy,
+    /// A member starts on an old copy of its data directory.
+    DataOld,
+    /// Two members start on each other's data directory.
+    DataSwap,
+    /// A data directory is moved, and moved back.
+    DataMove,
+    /// A member's log is moved to a folder of its own, and moved back.
+    LogMove,
+    /// A bit flips in each segment of a member's log, which the member must repair.
+    LogDamage,
+    /// A member's peer port accepts calls, and answers none.
+    Swallow,
+    /// The store is filled to its quota, and space is freed again.
+    NoSpace,
+    /// One member goes on with `--force-new-cluster`, and the old ones return one after the other.
+    ForceInTurn,
+    /// The same, and they return together.
+    ForceAtOnce,
+    /// The cluster is lost, and restored from a snapshot.
+    Restore,
+    /// The same without raising the revision.
+    RestoreUnraised,
+
+    // Faults that last.
     /// All members lose their unsynced writes, and start again.
     PowerCut,
     /// All members get SIGKILL, and start again.
@@ -56,17 +113,29 @@ impl Fault {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// The faults that a word names: one fault, a family such as `partition`, `all` or `none`.
+    /// The faults that a word names: one fault, a family such as `partition`, `operator`, `all` others, or `none`.
     #[must_use]
     pub fn named(word: &str) -> Option<Vec<Self>> {
         if let Ok(fault) = Self::from_str(word, false) {
             return Some(vec![fault]);
         }
-        let is_named = |fault: &Self| {
-            word == "all" || fault.name().split_once('-').is_some_and(|(family, _)| family == word)
+        let is_named = |fault: &Self| match word {
+            "all" => !fault.is_step(),
+            "operator" => fault.is_step(),
+            _ => fault.name().split_once('-').is_some_and(|(family, _)| family == word),
         };
         let faults: Vec<Self> = Self::value_variants().iter().copied().filter(is_named).collect();
         (word == "none" || !faults.is_empty()).then_some(faults)
+    }
+
+    /// Whether it is a step of an operator, which takes as long as it needs, and is mixed with no other fault.
+    pub(crate) fn is_step(self) -> bool {
+        self < Self::PowerCut
+    }
+
+    /// Whether the cluster goes on with less than it had acknowledged.
+    pub(crate) fn is_disaster(self) -> bool {
+        (Self::ForceInTurn..=Self::RestoreUnraised).contains(&self)
     }
 
     /// Whether it needs a network namespace for each member.

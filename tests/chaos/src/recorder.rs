@@ -10,7 +10,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use anyhow::Context as _;
-use kvd_check::{Checker, FinalRead, Limits, Nanos, Violation};
+use kvd_check::{
+    Caller, Checker, FinalRead, KeyValue, Limits, Nanos, Outcome, RangeRequest, Reply, Request,
+    Revision, Violation,
+};
 
 use crate::report::{Ending, Series};
 use crate::settings::FAULT_TIME_MAX;
@@ -30,6 +33,8 @@ pub(crate) struct Recorded {
     /// The time at which the caller got them.
     pub(crate) now: Nanos,
     pub(crate) checker: Checker,
+    /// The first revision whose events the checker knows.
+    pub(crate) first: Revision,
     pub(crate) series: Series,
     pub(crate) tally: Tally,
     history: BufWriter<File>,
@@ -54,7 +59,8 @@ impl Recorder {
         let file = File::create(history).with_context(|| history.display().to_string())?;
         let inner = Recorded {
             now: 0,
-            checker: checker(),
+            checker: Checker::new(limits()),
+            first: 1,
             series: Series::default(),
             tally: Tally::new(interval),
             history: BufWriter::new(file),
@@ -106,6 +112,20 @@ impl Recorded {
         self.checker.forget_before(self.now.saturating_sub(kept));
     }
 
+    /// Judges what a copy of the store replied as a read of the cluster at this revision.
+    pub(crate) fn judge_copy(&mut self, read: RangeRequest, revision: Revision, reply: Reply) {
+        let read = Request::Range(RangeRequest { revision, serializable: true, ..read });
+        let op = self.checker.begin(self.now, Caller { client: 0, member: 0 }, read);
+        self.checker.end(self.now, op, Outcome::Answered { revision, reply });
+    }
+
+    /// The cluster goes on with these keys at this revision. A violation that was found before stays.
+    pub(crate) fn resume(&mut self, revision: Revision, kvs: Vec<KeyValue>) {
+        if self.checker.violation().is_none() {
+            (self.checker, self.first) = (Checker::resuming(limits(), revision, kvs), revision + 1);
+        }
+    }
+
     /// Completes the history's file.
     pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
         let written = std::mem::replace(&mut self.written, Ok(()));
@@ -114,13 +134,13 @@ impl Recorded {
 
     /// kvd-check's verdict on all requests, given the last state of each member.
     pub(crate) fn finish(&mut self, finals: &[FinalRead]) -> Result<kvd_check::Summary, Violation> {
-        std::mem::replace(&mut self.checker, checker()).finish(self.now, finals)
+        std::mem::replace(&mut self.checker, Checker::new(limits())).finish(self.now, finals)
     }
 }
 
-fn checker() -> Checker {
+fn limits() -> Limits {
     // The search runs afterwards on the whole history, so it does not delay the clients.
-    Checker::new(Limits { revisions_kept: REVISIONS_KEPT, window_operations: 0, ..Limits::usual() })
+    Limits { revisions_kept: REVISIONS_KEPT, window_operations: 0, ..Limits::usual() }
 }
 
 /// A text as an EDN string on one line.

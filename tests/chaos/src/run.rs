@@ -1,6 +1,7 @@
 //! One run from its settings to its directory of results.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -11,13 +12,14 @@ use kvd_check::{FinalRead, KeyRange, RangeRequest};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::cluster::tenancy::{PASSWORD, USER};
 use crate::cluster::{Cluster, RECOVERY_TIME};
 use crate::nemesis::{Incidents, Nemesis};
 use crate::outcome::Outcome;
 use crate::recorder::Recorder;
 use crate::report::Verdict;
 use crate::settings::{Orders, Settings, names};
-use crate::workload::{self, Session, Shared};
+use crate::workload::{self, Clients, Phase, Shared};
 use crate::workload_kind::Workload;
 use crate::{convert, describe, namespaces};
 
@@ -61,25 +63,25 @@ fn exercise(
     let _entered = runtime.enter();
     let mut cluster =
         Cluster::start(&orders, scratch.path(), folder).context("starting the cluster")?;
+    let root = cluster.options.clone();
+    let options =
+        if orders.settings.users { root.clone().user(USER, PASSWORD) } else { root.clone() };
     let shared = Arc::new(Shared {
         recorder: Recorder::create(history, workload::interval(&orders))?,
         orders,
-        options: cluster.options.clone(),
+        options,
+        root,
         scratch: scratch.path().to_owned(),
-        stop: tokio::sync::watch::Sender::new(false),
+        phase: tokio::sync::watch::Sender::new(Phase::Working),
         numbers: AtomicI64::new(0),
         restores: AtomicI64::new(0),
     });
     runtime.spawn(attend(Arc::clone(&shared)));
-    for member in 0..shared.orders.members {
-        runtime.spawn(workload::witness(Session::new(&shared, member)?));
-    }
-    let clients = workload::start(&shared)?;
-    let mut nemesis = Nemesis::new(&mut cluster, &shared);
+    let mut clients = Clients::start(&shared)?;
+    let mut nemesis = Nemesis::new(&mut cluster, &shared, &mut clients);
     let (caused, incidents) = (nemesis.run(), nemesis.incidents);
     shared.recorder.with(|it| it.tally.stop(it.now));
-    shared.stop.send_replace(true);
-    runtime.block_on(clients.join_all());
+    runtime.block_on(clients.finish(&shared, Phase::Stopped));
     shared.recorder.with(|it| it.flush())?;
     let finals = match (&caused, &incidents.outage) {
         (Ok(()), None) => read_members(&cluster, &shared),
@@ -89,7 +91,38 @@ fn exercise(
         outcome.check("faults", Verdict::Undecided, format!("{error:#}"));
     }
     judge_members(incidents, &shared.orders, outcome);
+    if let Ok(finals) = &finals
+        && shared.orders.settings.quotas
+    {
+        match cluster.check_quotas(finals) {
+            Ok(()) => outcome.check("quotas", Verdict::Valid, "all members count their keys alike"),
+            Err(error) => outcome.check("quotas", Verdict::Invalid, format!("{error:#}")),
+        }
+    }
     judge_requests(&shared, finals, outcome);
+    if shared.orders.counts_upkeep() {
+        count_upkeep(&shared.orders, folder, outcome)?;
+    }
+    Ok(())
+}
+
+/// A run with large values says nothing about merges and the removal of dictionaries unless both have happened.
+fn count_upkeep(orders: &Orders, folder: &Path, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let (mut merges, mut removals) = (0, 0);
+    for at in 0..orders.members {
+        for line in BufReader::new(fs::File::open(folder.join(format!("m{at}.log")))?).lines() {
+            let line = line?;
+            merges += u64::from(line.contains("merged files of values"));
+            removals += u64::from(line.contains("removed unused dictionaries"));
+        }
+    }
+    let text = format!("{merges} merges of files of values, {removals} removals of dictionaries");
+    match merges.min(removals) {
+        0 => {
+            outcome.check("upkeep", Verdict::Undecided, format!("{text}; both take about a minute"))
+        }
+        _ => outcome.check("upkeep", Verdict::Valid, text),
+    }
     Ok(())
 }
 
@@ -104,8 +137,7 @@ async fn attend(shared: Arc<Shared>) -> anyhow::Result<()> {
             _ = terminate.recv() => {}
             () = tokio::time::sleep(PROGRESS_EVERY) => {
                 let (now, (requests, failed, _)) = shared.recorder.with(|it| (it.now, it.tally.totals()));
-                let (seconds, all) = (now as f64 / 1e9, shared.orders.settings.time.as_secs());
-                eprintln!("{seconds:>7.1} s  of {all} s: {requests} requests, {failed} failed");
+                eprintln!("{:>7.1} s  {requests} requests, {failed} failed", now as f64 / 1e9);
                 continue;
             }
         }
@@ -113,7 +145,7 @@ async fn attend(shared: Arc<Shared>) -> anyhow::Result<()> {
             std::process::exit(2);
         }
         eprintln!("ending the faults and judging the run; a second signal aborts it");
-        shared.stop.send_replace(true);
+        shared.enter(Phase::Stopped);
     }
 }
 

@@ -21,13 +21,16 @@ pub(crate) const FAULT_TIME_MAX: Duration = Duration::from_secs(120);
 /// The flags of `run`.
 #[derive(Args, Clone, Debug)]
 pub struct Settings {
-    /// Workloads that run together: register, set, append, wr, lock, lock-unfenced, watch, lease, request-id,
+    /// Workloads that run together: register, large, set, append, wr, lock, lock-unfenced, watch, lease, request-id,
     /// kubernetes, backup; or all, which leaves out lock-unfenced
     #[arg(long, value_delimiter = ',', default_value = "register", value_name = "NAMES")]
     workload: Vec<String>,
     /// Faults that take turns: kill, kill-all, pause, partition-{majority,bridge,ring,one-way,flap}, delay, loss,
     /// clock-{jump,drift}, power-cut, file-{flip,cut}, disk-{slow,stall,full}, members, compact, upgrade; a family such
-    /// as partition; all; or none
+    /// as partition; all of these; or none. The steps of an operator: restart, restart-wrong-list, pause-{majority,all},
+    /// replace, replace-by-kvctl, grow, learner-{promote,drop}, url-{update,move}-first,
+    /// join-{wrong-list,as-new,wrong-token,elsewhere}, data-{copy,old,swap,move}, log-{move,damage}, swallow, no-space,
+    /// force-{in-turn,at-once}, restore, restore-unraised; or operator for all steps
     #[arg(long, value_delimiter = ',', default_value = "kill,pause", value_name = "NAMES")]
     faults: Vec<String>,
     /// Up to this many faults at a time
@@ -36,6 +39,9 @@ pub struct Settings {
     /// How long the clients work; a fault that has begun is completed
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     pub(crate) time: Duration,
+    /// Instead of --time: end when each fault has had this many turns
+    #[arg(long, conflicts_with = "time", value_parser = value_parser!(u16).range(1..), value_name = "N")]
+    pub(crate) rounds: Option<u16>,
     /// How long a fault lasts; half as much time without a fault comes before it
     #[arg(long, default_value = "5s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) fault_time: Duration,
@@ -45,7 +51,7 @@ pub struct Settings {
     /// One more flag for all members, such as --server-flag=--unsafe-no-fsync; can be repeated
     #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
     pub(crate) server_flag: Vec<String>,
-    /// The program with which the members begin; the fault upgrade replaces it by --server
+    /// The program with which the members begin, such as the previous release; the fault upgrade replaces it by --server
     #[arg(long, value_name = "PATH")]
     pub(crate) upgrade_from: Option<PathBuf>,
     /// Number of members
@@ -54,6 +60,12 @@ pub struct Settings {
     /// Use mTLS for clients and between members
     #[arg(long)]
     pub(crate) tls: bool,
+    /// Turn authentication on; the workloads log in as a user who is not root
+    #[arg(long)]
+    pub(crate) users: bool,
+    /// Set quotas on the workloads' keys, and check their usage at the end; the workload set fills its quota
+    #[arg(long)]
+    pub(crate) quotas: bool,
     /// Operations per second of all clients together, at most
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=100_000), value_name = "N")]
     pub(crate) rate: u32,
@@ -141,6 +153,9 @@ impl Orders {
             is_upgraded || orders.settings.upgrade_from.is_none(),
             "--upgrade-from needs the fault upgrade"
         );
+        ensure!(orders.is_kvd || !orders.settings.quotas, "--quotas needs kvd as --server");
+        let has_turns = orders.settings.rounds.is_none() || !orders.faults.is_empty();
+        ensure!(has_turns, "--rounds needs a fault");
         Ok(Self { notes, ..orders })
     }
 
@@ -152,9 +167,14 @@ impl Orders {
         format!("{server}: workload {workloads}; faults {faults}")
     }
 
-    /// The program that restores backups.
+    /// The program that restores, and replaces members.
     pub(crate) fn kvctl(&self) -> PathBuf {
         self.server.with_file_name("kvctl")
+    }
+
+    /// Whether the run counts the merged files and the removed dictionaries in the members' logs.
+    pub(crate) fn counts_upkeep(&self) -> bool {
+        self.is_kvd && self.workloads.contains(&Workload::Large)
     }
 
     /// The command that repeats the run.
@@ -164,7 +184,11 @@ impl Orders {
         let mut words = vec![
             quoted(env::current_exe().unwrap_or_else(|_| "kvd-chaos".into())),
             format!("run --workload {} --faults {}", names(&self.workloads), names(&self.faults)),
-            format!("--mix {} --time {}", settings.mix, time(settings.time)),
+            format!("--mix {}", settings.mix),
+            match settings.rounds {
+                Some(rounds) => format!("--rounds {rounds}"),
+                None => format!("--time {}", time(settings.time)),
+            },
             format!("--fault-time {} --members {}", time(settings.fault_time), self.members),
             format!("--rate {} --timeout {}", settings.rate, time(settings.timeout)),
             format!("--seed {} --server {}", self.seed, quoted(&self.server)),
@@ -175,6 +199,8 @@ impl Orders {
         words.extend(old.map(|old| format!("--upgrade-from {}", quoted(old))));
         let switches = [
             (settings.tls, "--tls"),
+            (settings.users, "--users"),
+            (settings.quotas, "--quotas"),
             (settings.serializable, "--serializable"),
             (settings.judges.no_porcupine, "--no-porcupine"),
         ];
@@ -194,10 +220,25 @@ impl Orders {
     }
 
     fn can_cause(&self, fault: Fault) -> anyhow::Result<()> {
-        let needs_others = fault.is_of_network() || fault.costs_data();
+        let needs_others = fault.is_of_network() || fault.costs_data() || fault.is_step();
         ensure!(self.members >= 3 || !needs_others, "it needs three members or more");
         ensure!(!fault.needs_disks() || namespaces::is_real_root(), "it needs root");
+        let has_backups = self.workloads.contains(&Workload::Backup);
+        ensure!(!fault.is_disaster() || !has_backups, "the workload backup knows only one history");
         match fault {
+            Fault::ReplaceByKvctl if self.settings.tls => bail!("it does not work with --tls"),
+            Fault::ReplaceByKvctl | Fault::Restore | Fault::RestoreUnraised => {
+                ensure!(self.is_kvd, "it needs kvd as --server");
+                ensure!(self.kvctl().is_file(), "it needs {}", self.kvctl().display());
+                Ok(())
+            }
+            Fault::LogDamage if !self.is_kvd => bail!("it needs kvd as --server"),
+            Fault::Swallow => {
+                let mut all =
+                    self.settings.faults.iter().filter_map(|it| Fault::named(it)).flatten();
+                ensure!(!all.any(Fault::is_of_network), "it cannot run with faults of the network");
+                Ok(())
+            }
             Fault::Upgrade if self.settings.upgrade_from.is_none() => {
                 bail!("it needs --upgrade-from")
             }
@@ -212,7 +253,7 @@ impl Orders {
     }
 }
 
-/// The kinds that these words name. `all` leaves out those that are impossible; any other word fails then.
+/// The kinds that these words name. `all` and `operator` leave out those that are impossible; any other word fails then.
 fn choose<T: ValueEnum + Copy + Ord>(
     noun: &str,
     words: &[String],
@@ -223,15 +264,19 @@ fn choose<T: ValueEnum + Copy + Ord>(
     let mut chosen = Vec::new();
     for word in words {
         let unknown = || format!("there is no {noun} {word:?}: {}", names(T::value_variants()));
-        for kind in named(word).with_context(unknown)? {
+        let (kinds, before) = (named(word).with_context(unknown)?, chosen.len());
+        for kind in kinds.iter().copied() {
             let name = names(&[kind]);
             match check(kind) {
                 Ok(()) => chosen.push(kind),
-                Err(why) if word == "all" => {
+                Err(why) if word == "all" || word == "operator" => {
                     notes.push(format!("The {noun} {name} was left out: {why:#}."));
                 }
                 Err(why) => bail!("the {noun} {name} is not possible: {why:#}"),
             }
+        }
+        if let Some(why) = notes.last().filter(|_| chosen.len() == before && !kinds.is_empty()) {
+            bail!("nothing of {word} is possible. {why}");
         }
     }
     chosen.sort_unstable();

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use crate::event::Response;
 use crate::history::{Caller, Member, Nanos, OpId};
 use crate::log::{Change, Log, Told, Witnesses};
-use crate::reply::Outcome;
+use crate::reply::{KeyValue, Outcome};
 use crate::request::{Request, Revision};
 use crate::state::KeyHistory;
 use crate::violation::{Kind, Violation};
@@ -74,7 +74,7 @@ impl Certificate {
         Self {
             state: KeyHistory::new(),
             log: Log::default(),
-            witnesses: Witnesses::default(),
+            witnesses: Witnesses::after(1),
             operations: Operations::new(revisions_kept),
             floors: Floors::new(monotone),
             compactions: Compactions::default(),
@@ -83,6 +83,14 @@ impl Certificate {
             clock: 0,
             counts: Counts::default(),
         }
+    }
+
+    /// Replaces the empty store of a new certificate; see [`crate::Checker::resuming`].
+    pub(crate) fn resume(&mut self, revision: Revision, kvs: Vec<KeyValue>) {
+        self.state = KeyHistory::of(revision, kvs);
+        self.witnesses = Witnesses::after(revision);
+        self.floors.tell(revision, None);
+        self.compactions = Compactions::up_to(revision);
     }
 
     /// The store after the log's newest revision.

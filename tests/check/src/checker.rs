@@ -7,7 +7,7 @@ use crate::fencing::{Acquisition, Holders};
 use crate::history::{Caller, Member, Nanos, OpId};
 use crate::lease::Leases;
 use crate::limits::Limits;
-use crate::reply::Outcome;
+use crate::reply::{KeyValue, Outcome};
 use crate::request::{Request, Revision};
 use crate::search::Windows;
 use crate::violation::Violation;
@@ -75,6 +75,15 @@ impl Checker {
             acquisitions: 0,
             found: None,
         }
+    }
+
+    /// Starts with a store that has these keys at this revision, and may be compacted up to it: a cluster that was
+    /// restored, or went on with one member. No key may have a lease, and no watch may begin at this revision or before.
+    #[must_use]
+    pub fn resuming(limits: Limits, revision: Revision, kvs: Vec<KeyValue>) -> Self {
+        let mut checker = Self::new(limits);
+        checker.certificate.resume(revision, kvs);
+        checker
     }
 
     /// A member stops, and may start again with an older state. Call this before it restarts.

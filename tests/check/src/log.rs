@@ -72,8 +72,10 @@ impl Log {
 }
 
 /// The progress of each witness.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Witnesses {
+    /// The first revision that a witness must report.
+    first: Revision,
     cursors: BTreeMap<Member, Cursor>,
     /// Reported by a witness that missed earlier revisions, which no other has reported yet.
     early: BTreeMap<Revision, Told<'static>>,
@@ -96,15 +98,14 @@ struct Cursor {
     begun: Vec<Event>,
 }
 
-impl Default for Cursor {
-    fn default() -> Self {
-        Self { next: 2, begun: Vec::new() }
-    }
-}
-
 impl Witnesses {
+    /// Witnesses of all that follows this revision.
+    pub(crate) fn after(revision: Revision) -> Self {
+        Self { first: revision + 1, cursors: BTreeMap::new(), early: BTreeMap::new() }
+    }
+
     pub(crate) fn next(&self, member: Member) -> Revision {
-        self.cursors.get(&member).map_or(2, |cursor| cursor.next)
+        self.cursors.get(&member).map_or(self.first, |cursor| cursor.next)
     }
 
     /// Splits a response into revisions. `compacted`: the newest revision for which a compaction was requested.
@@ -114,7 +115,8 @@ impl Witnesses {
         response: &'a Response,
         compacted: Revision,
     ) -> Result<Vec<Told<'a>>, Violation> {
-        let cursor = self.cursors.entry(member).or_default();
+        let cursor =
+            self.cursors.entry(member).or_insert(Cursor { next: self.first, begun: Vec::new() });
         if response.created || response.canceled {
             // A new stream starts with a whole revision.
             cursor.begun.clear();

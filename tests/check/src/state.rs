@@ -67,6 +67,14 @@ impl KeyHistory {
         Self::default()
     }
 
+    /// A store with these keys at this revision, and without a past.
+    pub(crate) fn of(revision: Revision, kvs: Vec<KeyValue>) -> Self {
+        let mut state = Self { revision: revision - 1, oldest: revision, ..Self::default() };
+        let put = |kv| Event { kind: EventKind::Put, kv, prev_kv: None };
+        state.apply(&kvs.into_iter().map(put).collect::<Vec<_>>());
+        state
+    }
+
     /// The newest revision.
     #[must_use]
     pub fn revision(&self) -> Revision {

@@ -10,6 +10,12 @@ use kvd_tls::issue::{Authority, Order};
 /// The days on which they are valid. A member's clock may jump back by less than a day.
 const DAYS: std::ops::Range<i32> = -2..400;
 
+/// The flags with which kvctl uses the client's certificate in this folder.
+pub(super) fn kvctl_flags(folder: &Path) -> Vec<String> {
+    let files = [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")];
+    files.map(|(flag, name)| format!("--{flag}={}", folder.join(name).display())).into()
+}
+
 /// Issues certificates for members and clients, and adds the members' flags. Returns how clients connect.
 pub(super) fn issue(
     folder: &Path,

@@ -1,7 +1,9 @@
 //! The members of a run: their processes, and the network and disks that its faults need.
 
 mod certificates;
+pub(crate) mod flags;
 mod membership;
+pub(crate) mod tenancy;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,9 +40,18 @@ const POLL: Duration = Duration::from_millis(50);
 pub(crate) struct Cluster {
     pub(crate) seats: Vec<Seat>,
     pub(crate) network: Option<Network>,
-    /// The endpoints of all members, and how to connect.
+    /// The endpoints of all members, and how to connect with all permissions.
     pub(crate) options: Options,
-    client: Client,
+    /// The operator's client of all members.
+    pub(crate) client: Client,
+    /// The flags that all members have.
+    flags: Vec<String>,
+    /// The flags with which kvctl connects.
+    pub(crate) kvctl_flags: Vec<String>,
+    /// The directory of the members' logs.
+    logs: PathBuf,
+    /// Guests so far.
+    guests: u16,
     runtime: Handle,
     slowsync: Option<PathBuf>,
     scratch: PathBuf,
@@ -51,6 +62,15 @@ pub(crate) struct Seat {
     pub(crate) member: Member,
     /// Declared after the member, so that it is unmounted after the process has ended.
     pub(crate) disk: Option<LoopDisk>,
+}
+
+/// See [`Cluster::guest`].
+pub(crate) struct Guest {
+    pub(crate) plan: Plan,
+    pub(crate) name: String,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) client_url: String,
+    pub(crate) peer_url: String,
 }
 
 /// The location of the cluster's backups.
@@ -72,9 +92,16 @@ impl Cluster {
         let places: Vec<Place> = (0..orders.members).map(place).collect();
         let mut options = Options::new(places.iter().map(Place::client_url));
         options.request_timeout = orders.settings.timeout;
-        let mut flags = flags(orders, scratch);
+        let mut kvctl_flags = Vec::new();
+        if orders.settings.users {
+            kvctl_flags.push(format!("--user=root:{}", tenancy::PASSWORD));
+            // A client works without a login until authentication is on.
+            options = options.user("root", tenancy::PASSWORD);
+        }
+        let mut flags = common_flags(orders, scratch);
         if orders.settings.tls {
             options.tls = Some(certificates::issue(scratch, &places, &mut flags)?);
+            kvctl_flags.extend(certificates::kvctl_flags(scratch));
         }
         flags.extend_from_slice(&orders.settings.server_flag);
         let mut cluster = Self {
@@ -82,6 +109,10 @@ impl Cluster {
             network,
             client: Client::lazy(options.clone().request_timeout(ADMIN_TIMEOUT))?,
             options,
+            flags: flags.clone(),
+            kvctl_flags,
+            logs: logs.to_owned(),
+            guests: 0,
             runtime: Handle::current(),
             slowsync: has(|fault| fault == Fault::DiskSlow).then(go::slowsync).transpose()?,
             scratch: scratch.to_owned(),
@@ -103,11 +134,49 @@ impl Cluster {
         let members = start_cluster(plans)?.into_iter().zip(disks);
         cluster.seats = members.map(|(member, disk)| Seat { member, disk }).collect();
         (0..orders.members).try_for_each(|at| cluster.wait_serving(at, RECOVERY_TIME))?;
-        // A server that does not sync would otherwise forget its cluster at the first power cut, and show no lost write.
-        for disk in cluster.seats.iter().filter_map(|seat| seat.disk.as_ref()) {
-            rustix::fs::syncfs(fs::File::open(disk.path())?)?;
+        if orders.settings.users {
+            cluster.add_users().context("adding users")?;
+            // The first client would go on without a login, as the user in its certificate.
+            cluster.client = Client::lazy(cluster.options.clone().request_timeout(ADMIN_TIMEOUT))?;
         }
+        if orders.settings.quotas {
+            cluster.add_quotas().context("setting quotas")?;
+        }
+        // A server that does not sync would otherwise forget its cluster at the first power cut, and show no lost write.
+        cluster.sync_disks()?;
         Ok(cluster)
+    }
+
+    /// Makes everything on the members' own disks durable.
+    pub(crate) fn sync_disks(&self) -> anyhow::Result<()> {
+        let mut disks = self.seats.iter().filter_map(|seat| seat.disk.as_ref());
+        disks.try_for_each(|disk| Ok(rustix::fs::syncfs(fs::File::open(disk.path())?)?))
+    }
+
+    /// The plan of a *guest*: a further process on the host of a member, with ports of its own. No workload uses it, and
+    /// it leaves within one step of the operator.
+    pub(crate) fn guest(&mut self, host: usize, program: &Path) -> Guest {
+        self.guests += 1;
+        let name = format!("g{}", self.guests);
+        let (client_url, peer_url) = (self.spare_url(host, 0), self.spare_url(host, 1));
+        let data_dir = self.scratch.join(&name);
+        let command = self.command(host, program);
+        let mut plan = Plan::new(
+            command,
+            name.clone(),
+            data_dir.clone(),
+            client_url.clone(),
+            peer_url.clone(),
+        );
+        plan.arguments.extend_from_slice(&self.flags);
+        plan.log_file = Some(self.logs.join("guests.log"));
+        Guest { plan, name, data_dir, client_url, peer_url }
+    }
+
+    /// A URL on a member's host with one of the two ports of the last guest. They lie below those of outgoing connections.
+    pub(crate) fn spare_url(&self, host: usize, which: u16) -> String {
+        let port = 3_000 + self.guests % 10_000 * 2 + which;
+        self.seats[host].member.peer_url().replace(":2380", &format!(":{port}"))
     }
 
     /// The command that runs a program as this member. Each of its words replaces itself by the next program.
@@ -178,7 +247,7 @@ impl Cluster {
     }
 
     /// Deletes a stopped member's data.
-    fn wipe(&self, at: usize) -> anyhow::Result<()> {
+    pub(crate) fn wipe(&self, at: usize) -> anyhow::Result<()> {
         let data_dir = self.seats[at].member.data_dir();
         fs::remove_dir_all(data_dir).with_context(|| format!("deleting {}", data_dir.display()))
     }
@@ -191,7 +260,7 @@ pub(crate) fn last_words(member: &Member) -> String {
     panic.or(lines.last()).map_or("it logged nothing", |line| line).chars().take(400).collect()
 }
 
-fn flags(orders: &Orders, scratch: &Path) -> Vec<String> {
+fn common_flags(orders: &Orders, scratch: &Path) -> Vec<String> {
     // With a short log, members catch up by entries, from a checkpoint and by snapshot.
     let mut flags = vec!["--snapshot-count=500".to_owned()];
     let has_catch_up_flag = |program: &Path| {
@@ -199,6 +268,12 @@ fn flags(orders: &Orders, scratch: &Path) -> Vec<String> {
     };
     if orders.settings.upgrade_from.iter().chain([&orders.server]).all(|it| has_catch_up_flag(it)) {
         flags.push("--snapshot-catchup-entries=200".to_owned());
+    }
+    if orders.settings.users {
+        flags.push("--bcrypt-cost=4".to_owned());
+    }
+    if orders.counts_upkeep() {
+        flags.push("--log-level=debug".to_owned());
     }
     if orders.workloads.contains(&Workload::Backup) {
         flags.push(format!("--backup-to={}", backups(scratch)));

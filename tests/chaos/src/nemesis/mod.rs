@@ -5,6 +5,7 @@
 
 mod files;
 mod plan;
+mod steps;
 mod strike;
 
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use self::strike::Strike;
 use crate::cluster::{Cluster, RECOVERY_TIME, last_words};
 use crate::fault::Fault;
 use crate::recorder::{Line, string};
-use crate::workload::Shared;
+use crate::workload::{Clients, Shared};
 
 /// The member whose files are damaged. It is always the same one, because damage may stay unnoticed for long.
 const DAMAGED: usize = 0;
@@ -35,6 +36,7 @@ const INCIDENTS_MAX: usize = 20;
 pub(crate) struct Nemesis<'a> {
     cluster: &'a mut Cluster,
     shared: &'a Arc<Shared>,
+    clients: &'a mut Clients,
     runtime: Handle,
     random: StdRng,
     /// Whether the files of [`DAMAGED`] may have damage.
@@ -61,22 +63,41 @@ pub(crate) struct Incidents {
 
 impl<'a> Nemesis<'a> {
     /// A nemesis that has done nothing yet.
-    pub(crate) fn new(cluster: &'a mut Cluster, shared: &'a Arc<Shared>) -> Self {
+    pub(crate) fn new(
+        cluster: &'a mut Cluster,
+        shared: &'a Arc<Shared>,
+        clients: &'a mut Clients,
+    ) -> Self {
         let (runtime, random) = (Handle::current(), StdRng::seed_from_u64(0));
         let incidents = Incidents::default();
-        Self { cluster, shared, runtime, random, is_damaged: false, upgrades: 0, incidents }
+        Self {
+            cluster,
+            shared,
+            clients,
+            runtime,
+            random,
+            is_damaged: false,
+            upgrades: 0,
+            incidents,
+        }
     }
 
-    /// Causes faults until the run's time is over, the run is stopped, or something has failed. An error means that a
+    /// Causes faults until the run's time or rounds are over, the run is stopped, or something has failed. An error means that a
     /// fault could not be caused or ended.
     pub(crate) fn run(&mut self) -> anyhow::Result<()> {
         let orders = &self.shared.orders;
         let (settings, until) = (&orders.settings, Instant::now() + orders.settings.time);
+        let left = || match settings.rounds {
+            Some(_) => Duration::MAX,
+            None => until.saturating_duration_since(Instant::now()),
+        };
         let mut plan =
             Plan::new(orders.seed, orders.faults.clone(), orders.members, settings.mix.into());
-        while self
-            .rest((settings.fault_time / 2).min(until.saturating_duration_since(Instant::now())))
-            && Instant::now() < until
+        let mut turns =
+            0..settings.rounds.map_or(usize::MAX, |it| usize::from(it) * orders.faults.len());
+        while self.rest((settings.fault_time / 2).min(left()))
+            && !left().is_zero()
+            && turns.next().is_some()
             && !self.shared.recorder.has_failed()
             && self.incidents.outage.is_none()
         {
@@ -110,14 +131,19 @@ impl<'a> Nemesis<'a> {
                 self.incidents.faults.push(strike.fault);
             }
         }
-        self.hold(&strikes);
+        let is_step = episode.faults[0].is_step();
+        if !is_step {
+            self.hold(&strikes);
+        }
         for strike in strikes.iter_mut().rev() {
-            self.step("stop", strike, Self::end)?;
+            self.step("stop", strike, if is_step { Self::operate } else { Self::end })?;
             self.shared.recorder.with(|it| {
                 it.series.band(&strike.fault.name(), &strike.detail, begun, it.now);
             });
         }
-        self.recover(&strikes);
+        if self.incidents.outage.is_none() {
+            self.recover(&strikes);
+        }
         Ok(())
     }
 
@@ -142,7 +168,7 @@ impl<'a> Nemesis<'a> {
                     self.upgrades += usize::from(order[0] == self.upgrades % members);
                     1
                 }
-                Fault::Members => 1,
+                _ if fault == Fault::Members || fault.is_step() => 1,
                 _ => episode.victims,
             };
             if !matches!(fault, Fault::PowerCut | Fault::KillAll) {

@@ -69,7 +69,11 @@ impl Iterator for Plan {
 /// Whether two faults cannot happen together. No store survives if a quorum loses its data.
 fn collide(one: Fault, other: Fault) -> bool {
     let both = |test: fn(Fault) -> bool| test(one) && test(other);
-    one == other || both(Fault::is_of_network) || both(Fault::costs_data)
+    one == other
+        || one.is_step()
+        || other.is_step()
+        || both(Fault::is_of_network)
+        || both(Fault::costs_data)
 }
 
 /// The link between two positions in the order of members. The first `victims` positions are the minority, and
@@ -108,12 +112,16 @@ mod tests {
 
     #[test]
     fn a_seed_repeats_and_each_round_has_every_fault() {
-        let all = Fault::named("all").unwrap();
+        let all = ["all", "operator"].map(|word| Fault::named(word).unwrap()).concat();
         let draw = |seed| Plan::new(seed, all.clone(), 5, 3).take(all.len()).collect::<Vec<_>>();
         assert!(draw(1) == draw(1) && draw(1) != draw(2));
         for seed in 0..100 {
             let episodes = draw(seed);
             assert!(all.iter().all(|fault| episodes.iter().any(|it| it.faults.contains(fault))));
+            let is_mixed = |it: &&Episode| it.faults.len() > 1;
+            assert!(
+                episodes.iter().filter(is_mixed).flat_map(|it| &it.faults).all(|it| !it.is_step())
+            );
             let costs = |it: &Episode| it.faults.iter().filter(|fault| fault.costs_data()).count();
             assert!(episodes.iter().all(|it| costs(it) <= 1 && it.order[0] == 0));
         }

@@ -57,6 +57,8 @@ impl Nemesis<'_> {
         match strike.fault {
             Fault::PowerCut | Fault::KillAll => self.restart_all(strike.fault),
             Fault::Compact => self.compact(strike),
+            // The history has its beginning by now; `operate` does the rest.
+            fault if fault.is_step() => Ok(()),
             fault if fault.is_of_network() => {
                 let is_outward = self.random.random();
                 if fault == Fault::PartitionOneWay {
@@ -133,7 +135,8 @@ impl Nemesis<'_> {
             // end of the episode repeats it.
             Fault::Members => {
                 let time = self.shared.orders.settings.fault_time;
-                drop(self.cluster.retry(time, || self.cluster.remove(at)));
+                let url = member.peer_url().to_owned();
+                drop(self.cluster.retry(time, || self.cluster.remove(&url)));
             }
             Fault::Upgrade => {
                 if !member.has_ended() {

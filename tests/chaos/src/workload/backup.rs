@@ -45,13 +45,11 @@ async fn compare(session: &Session, place: &mut Place, revision: Revision) -> an
     let _member = tokio::task::spawn_blocking(move || start(&shared, &at, revision)).await??;
     // Keys with leases lie elsewhere; the restored member may have deleted them already.
     let read = RangeRequest::of(KeyRange::prefix(b"data/"));
-    let client = Client::lazy(Options::new([place.client_url()]))?;
-    if let Outcome::Answered { reply, .. } = send(&client, &Request::Range(read.clone())).await? {
-        let read = Request::Range(RangeRequest { revision, serializable: true, ..read });
-        session.shared.recorder.with(|it| {
-            let op = it.checker.begin(it.now, session.caller(), read);
-            it.checker.end(it.now, op, Outcome::Answered { revision, reply });
-        });
+    let mut options = Options::new([place.client_url()]);
+    options.credentials.clone_from(&session.shared.options.credentials);
+    let answer = send(&Client::lazy(options)?, &Request::Range(read.clone())).await?;
+    if let Outcome::Answered { reply, .. } = answer {
+        session.shared.recorder.with(|it| it.judge_copy(read, revision, reply));
         session.shared.restores.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())

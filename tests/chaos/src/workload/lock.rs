@@ -10,13 +10,16 @@ use kvd_check::{
     Acquisition, Bytes, DeleteRequest, KeyRange, Outcome, PutRequest, RangeRequest, Refusal,
     Request, Revision, Target, TxnOp,
 };
+use kvd_proto::etcdserverpb::AuthenticateRequest;
 use kvd_proto::v3lockpb::LockRequest;
 use kvd_proto::v3lockpb::lock_client::LockClient;
+use tonic::IntoRequest as _;
 
 use super::keys::{Group, joined, numbers};
 use super::lease::TTL_SECONDS;
 use super::session::{Failure, Session, guard};
 use super::set;
+use crate::cluster::tenancy::{PASSWORD, USER};
 
 /// How long a holder pauses; its lease ends meanwhile.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -63,6 +66,14 @@ async fn add(session: &Session, group: &Group, id: i64, fencing: Fencing) -> Res
 async fn acquire(session: &Session, name: &str, lease: i64) -> Result<(Bytes, Revision), Failure> {
     let (recorder, caller) = (&session.shared.recorder, session.caller());
     let key = Bytes::from(format!("{name}/{lease:x}"));
+    let mut request = LockRequest { name: name.to_owned().into(), lease }.into_request();
+    if session.shared.orders.settings.users {
+        let login = AuthenticateRequest { name: USER.to_owned(), password: PASSWORD.to_owned() };
+        let token =
+            session.client.authenticate(login).await.ok().and_then(|it| it.token.parse().ok());
+        let token = token.ok_or_else(|| Failure::Failed("the login failed".to_owned()))?;
+        request.metadata_mut().insert("token", token);
+    }
     // The checker must expect what the service does: it puts the key, and may delete it if the call fails.
     let put = PutRequest { lease, ..PutRequest::of(key.clone(), "") };
     let delete = DeleteRequest { keys: KeyRange::one(key.clone()), prev_kv: false };
@@ -70,7 +81,7 @@ async fn acquire(session: &Session, name: &str, lease: i64) -> Result<(Bytes, Re
         .map(|request| recorder.with(|it| it.checker.begin(it.now, caller, request)));
     // The client library might repeat the call, which would put the key twice.
     let mut service = LockClient::new(session.client.channel());
-    let call = service.lock(LockRequest { name: name.to_owned().into(), lease });
+    let call = service.lock(request);
     let held = match tokio::time::timeout(session.shared.orders.settings.timeout, call).await {
         Ok(Ok(held)) => Ok(held.into_inner()),
         Ok(Err(status)) => Err(Failure::Failed(status.message().to_owned())),

@@ -28,7 +28,6 @@ use tokio::task::JoinSet;
 use self::keys::Lane;
 pub(crate) use self::session::Session;
 pub(crate) use self::upkeep::compact;
-pub(crate) use self::watch::witness;
 use crate::recorder::Recorder;
 use crate::settings::{Orders, names};
 use crate::workload_kind::Workload;
@@ -36,16 +35,27 @@ use crate::workload_kind::Workload;
 /// Clients of one workload on one member.
 const CLIENTS_PER_MEMBER: usize = 2;
 
+/// Whether the clients are to work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Working,
+    /// They end, and new ones will follow.
+    Paused,
+    /// They end for good.
+    Stopped,
+}
+
 /// What all clients share.
 pub(crate) struct Shared {
     pub(crate) orders: Orders,
     pub(crate) recorder: Recorder,
-    /// The endpoints of all members, and how to connect.
+    /// The endpoints of all members, and how the workloads connect.
     pub(crate) options: Options,
+    /// The same with all permissions.
+    pub(crate) root: Options,
     /// The directory for the members' data and backups.
     pub(crate) scratch: PathBuf,
-    /// Whether the clients are to stop.
-    pub(crate) stop: Sender<bool>,
+    pub(crate) phase: Sender<Phase>,
     /// The source of unique numbers, for values, keys, leases and processes.
     pub(crate) numbers: AtomicI64,
     /// Backups that were restored and read.
@@ -54,24 +64,60 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// A number that no other caller gets.
-    fn unique(&self) -> i64 {
+    pub(crate) fn unique(&self) -> i64 {
         self.numbers.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Whether the clients are to stop.
     pub(crate) fn is_stopped(&self) -> bool {
-        *self.stop.borrow()
+        *self.phase.borrow() != Phase::Working
     }
 
     /// Waits for this time; returns false at once if the clients are to stop.
     pub(crate) async fn rest(&self, time: Duration) -> bool {
-        let mut stop = self.stop.subscribe();
-        tokio::time::timeout(time, stop.wait_for(|stop| *stop)).await.is_err()
+        let mut phase = self.phase.subscribe();
+        tokio::time::timeout(time, phase.wait_for(|it| *it != Phase::Working)).await.is_err()
+    }
+
+    /// Changes the phase, unless the run was stopped.
+    pub(crate) fn enter(&self, next: Phase) {
+        self.phase
+            .send_if_modified(|it| *it != Phase::Stopped && std::mem::replace(it, next) != next);
     }
 }
 
-/// Starts all clients. They end after [`Shared::stop`], each with its operation complete.
-pub(crate) fn start(shared: &Arc<Shared>) -> anyhow::Result<JoinSet<()>> {
+/// The clients of one history of the cluster, each with keys that no earlier client has used.
+#[derive(Default)]
+pub(crate) struct Clients {
+    workers: JoinSet<()>,
+    witnesses: JoinSet<()>,
+}
+
+impl Clients {
+    /// Starts the workloads, and a witness for each member.
+    pub(crate) fn start(shared: &Arc<Shared>) -> anyhow::Result<Self> {
+        shared.enter(Phase::Working);
+        let mut witnesses = JoinSet::new();
+        for member in 0..shared.orders.members {
+            witnesses.spawn(watch::witness(Session::new(shared, member)?));
+        }
+        Ok(Self { workers: start(shared)?, witnesses })
+    }
+
+    /// Enters a phase in which the workloads end, and waits until each has completed its operation.
+    pub(crate) async fn finish(&mut self, shared: &Shared, phase: Phase) {
+        shared.enter(phase);
+        std::mem::take(&mut self.workers).join_all().await;
+    }
+
+    /// Ends the witnesses too, because the cluster's history ends.
+    pub(crate) async fn dismiss(&mut self, shared: &Shared) {
+        self.finish(shared, Phase::Paused).await;
+        self.witnesses.shutdown().await;
+    }
+}
+
+fn start(shared: &Arc<Shared>) -> anyhow::Result<JoinSet<()>> {
     let (orders, mut tasks) = (&shared.orders, JoinSet::new());
     let mut lanes = Vec::new();
     for workload in orders.workloads.iter().copied() {
@@ -102,8 +148,9 @@ async fn work(workload: Workload, mut session: Session, lane: Arc<Lane>) {
         let (group, session) = (lane.group(&session.shared), &mut session);
         match workload {
             Workload::Register | Workload::Watch | Workload::RequestId | Workload::Backup => {
-                register::operate(session, &group).await;
+                register::operate(session, &group, register::small).await;
             }
+            Workload::Large => register::operate(session, &group, register::large).await,
             Workload::Set => set::operate(session, &group).await,
             Workload::Append => txn::operate(session, &group, txn::Kind::Append).await,
             Workload::Wr => txn::operate(session, &group, txn::Kind::Write).await,

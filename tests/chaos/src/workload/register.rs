@@ -3,15 +3,34 @@
 use std::sync::atomic::Ordering;
 
 use kvd_check::{KeyRange, KeyValue, PutRequest, Request, Target, TxnOp};
-use rand::RngExt as _;
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::keys::{Group, scalar};
 use super::session::{Session, guard};
 
+/// The value that holds a number.
+pub(super) type Value = fn(&Group, i64) -> String;
+
+/// Only the number.
+pub(super) fn small(_group: &Group, number: i64) -> String {
+    number.to_string()
+}
+
+/// 2 to 20 KB. Two thirds are the same within a group, so that each group gets a dictionary of its own.
+pub(super) fn large(group: &Group, number: i64) -> String {
+    let [mut common, mut own] =
+        [!group.first, number].map(|it| StdRng::seed_from_u64(it.cast_unsigned()));
+    let third = common.random_range(700..6_600);
+    let common = Alphanumeric.sample_string(&mut common, 2 * third);
+    format!("{number} {common}{}", Alphanumeric.sample_string(&mut own, third))
+}
+
 /// One operation; half of them are reads.
-pub(super) async fn operate(session: &mut Session, group: &Group) {
+pub(super) async fn operate(session: &mut Session, group: &Group, value: Value) {
     let (name, new) = (group.first, session.shared.unique());
-    let put = PutRequest::of(group.key(name), new.to_string());
+    let put = PutRequest::of(group.key(name), value(group, new));
     let is_written = match session.random.random_range(0..4) {
         0 => {
             let invoked = session.invoke("write", format!("[{name} {new}]"));
@@ -21,7 +40,7 @@ pub(super) async fn operate(session: &mut Session, group: &Group) {
         1 => {
             let old = group.recent.load(Ordering::Relaxed);
             let invoked = session.invoke("cas", format!("[{name} [{old} {new}]]"));
-            let holds = guard(group.key(name), Target::Value(old.to_string().into()));
+            let holds = guard(group.key(name), Target::Value(value(group, old).into()));
             let result = session.txn(vec![holds], vec![TxnOp::Put(put)]).await;
             session.complete(invoked, result)
         }

@@ -63,11 +63,17 @@ impl Session {
         Ok(Self { client, member: Some(member), ..Self::roaming(shared)? })
     }
 
-    /// A client of all members.
+    /// A client of a process that may be no member. The cluster must have each write that it acknowledges.
+    pub(crate) fn stray(shared: &Arc<Shared>, endpoint: &str) -> anyhow::Result<Self> {
+        let session = Self::roaming(shared)?;
+        Ok(Self { client: session.client.at(endpoint)?, ..session })
+    }
+
+    /// A client of all members, with all permissions.
     pub(crate) fn roaming(shared: &Arc<Shared>) -> anyhow::Result<Self> {
         let process = shared.unique();
         let random = StdRng::seed_from_u64(shared.orders.seed ^ (process.unsigned_abs() << 32));
-        let client = Client::lazy(shared.options.clone())?;
+        let client = Client::lazy(shared.root.clone())?;
         Ok(Self { shared: Arc::clone(shared), client, random, member: None, process })
     }
 
@@ -92,7 +98,7 @@ impl Session {
     }
 
     /// Sends a request.
-    pub(super) async fn ask(&self, request: Request) -> Result<(Revision, Reply), Failure> {
+    pub(crate) async fn ask(&self, request: Request) -> Result<(Revision, Reply), Failure> {
         let (recorder, caller) = (&self.shared.recorder, self.caller());
         let (op, begun) =
             recorder.with(|it| (it.checker.begin(it.now, caller, request.clone()), it.now));

@@ -7,12 +7,18 @@ use kvd_check::{DeleteRequest, KeyRange, PutRequest, Request, TxnOp};
 
 use super::keys::Lane;
 use super::session::Session;
+use crate::workload_kind::Workload;
 
 /// Revisions that the store keeps, at least; it is compacted when it has twice as many.
 const REVISIONS_KEPT: i64 = 10_000;
 
+/// The same with large values, so that their files and dictionaries become garbage within a minute.
+const LARGE_REVISIONS_KEPT: i64 = 300;
+
 /// Deletes the keys that no client uses any more, and compacts old history.
 pub(super) async fn keep_small(session: Session, lanes: Vec<Arc<Lane>>) {
+    let is_large = session.shared.orders.workloads.contains(&Workload::Large);
+    let kept = if is_large { LARGE_REVISIONS_KEPT } else { REVISIONS_KEPT };
     let mut compacted = 0;
     while session.shared.rest(Duration::from_secs(1)).await {
         for lane in &lanes {
@@ -31,9 +37,9 @@ pub(super) async fn keep_small(session: Session, lanes: Vec<Arc<Lane>>) {
             it.forget();
             it.checker.revision()
         });
-        if newest - compacted > 2 * REVISIONS_KEPT {
-            compacted = newest - REVISIONS_KEPT;
-            compact(&session, REVISIONS_KEPT).await;
+        if newest - compacted > 2 * kept {
+            compacted = newest - kept;
+            compact(&session, kept).await;
         }
     }
 }

@@ -20,8 +20,8 @@ const STREAMS: usize = 4;
 /// Watches the workload's keys again and again, from now or from the past, with and without previous values.
 pub(super) async fn watch(mut session: Session, lane: Arc<Lane>) {
     while session.shared.rest(BACKOFF).await {
-        let newest = session.shared.recorder.with(|it| it.checker.revision());
-        let past = (newest - session.random.random_range(0..500)).max(1);
+        let (first, newest) = session.shared.recorder.with(|it| (it.first, it.checker.revision()));
+        let past = (newest - session.random.random_range(0..500)).max(first);
         let start = if session.random.random() { past } else { 0 };
         let keys = KeyRange::prefix(lane.prefix.as_bytes());
         let request = WatchRequest::of(session.caller().member, keys, start);
@@ -72,7 +72,7 @@ fn resume_at(start: Revision, response: &Response) -> Revision {
 }
 
 /// Follows the whole log of the session's member, until the task is dropped.
-pub(crate) async fn witness(session: Session) {
+pub(super) async fn witness(session: Session) {
     let (recorder, member) = (&session.shared.recorder, session.caller().member);
     loop {
         let next = recorder.with(|it| it.checker.witness_next(member));

@@ -10,7 +10,7 @@ use crate::support::Run;
 #[test]
 fn nothing_acknowledged_is_lost_to_kills_and_pauses() -> Result<()> {
     let flags = "--workload=register,append,watch,lease,kubernetes --faults=kill,kill-all,pause,compact \
-                 --time=20s --fault-time=1s --no-porcupine";
+                 --rounds=2 --fault-time=1s --no-porcupine";
     let run = Run::of(&kvd()?, flags)?.ends(0, &["start-kill", "verdict: valid"])?;
     for member in 0..3 {
         let log = run.file(&format!("m{member}.log"))?;
@@ -21,6 +21,28 @@ fn nothing_acknowledged_is_lost_to_kills_and_pauses() -> Result<()> {
         ensure!(log.contains("ready to serve") && errors.is_empty(), "m{member}: {errors:#?}");
     }
     Ok(())
+}
+
+/// Takes each of these steps once, at the leader.
+fn operate(flags: &str, texts: &[&str]) -> Result<()> {
+    let common =
+        "--workload=append,watch,lease --rate=120 --rounds=1 --fault-time=200ms --timeout=3s";
+    Run::of(&kvd()?, &format!("{common} --no-porcupine {flags}"))?.ends(0, texts).map(drop)
+}
+
+#[test]
+fn an_operator_changes_the_members() -> Result<()> {
+    operate("--faults=replace,replace-by-kvctl,grow,learner,url,join", &["refused: "])
+}
+
+#[test]
+fn an_operator_restarts_members_and_mixes_up_their_folders() -> Result<()> {
+    operate("--faults=restart,restart-wrong-list,pause-majority,pause-all,data,log", &["refused: "])
+}
+
+#[test]
+fn an_operator_recovers_from_disasters() -> Result<()> {
+    operate("--faults=force,restore,restore-unraised,no-space --users --tls", &["removed"])
 }
 
 #[test]
@@ -35,8 +57,8 @@ fn writes_with_request_ids_have_known_outcomes_and_count_once() -> Result<()> {
 
 #[test]
 fn serializable_reads_are_reported_as_stale() -> Result<()> {
-    let flags =
-        "--serializable --faults=kill --time=10s --fault-time=500ms --rate=5000 --no-porcupine";
+    // In the second round a follower gets no entries, while the others go on.
+    let flags = "--serializable --faults=swallow --rounds=2 --fault-time=1s --no-porcupine";
     let texts = ["kvd-check, requests: valid", "kvd-check, operations: invalid", "violation: "];
     let run = Run::of(&kvd()?, flags)?.ends(1, &texts)?;
     ensure!(run.file("index.html")?.contains("process "), "the page lacks the timeline");
@@ -60,6 +82,14 @@ fn a_run_that_cannot_do_what_was_asked_is_not_valid() -> Result<()> {
     for (flags, code, cause) in [
         ("--faults=kil", 2, "there is no fault \"kil\""),
         ("--faults=upgrade", 2, "needs --upgrade-from"),
+        ("--faults=operator --members=1", 2, "three members"),
+        ("--faults=none --rounds=1", 2, "--rounds needs a fault"),
+        ("--faults=restore --workload=backup", 2, "only one history"),
+        (
+            "--workload=large --faults=none --time=2s --no-porcupine",
+            3,
+            "0 removals of dictionaries",
+        ),
         ("--faults=partition --members=2", 2, "three members"),
         ("--server-flag=--no-such-flag --no-porcupine", 2, "no-such-flag"),
         ("--time=1s --no-porcupine", 3, "before its first fault"),

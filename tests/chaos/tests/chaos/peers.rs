@@ -19,15 +19,23 @@ fn both_checkers_see_etcd_lose_updates_without_fencing() -> Result<()> {
 }
 
 #[test]
-fn a_rolling_upgrade_from_each_release_is_valid() -> Result<()> {
-    for release in ["df77319", "a91b04f"] {
-        let old = installed(&format!("released/{release}/kvd"))?;
-        let flags = format!(
-            "--workload=append,watch,kubernetes --faults=upgrade --time=12s --fault-time=1s --upgrade-from={}",
-            old.display()
-        );
-        Run::of(&kvd()?, &flags)?
-            .ends(0, &["start-upgrade: m1", "Porcupine, operations: valid"])?;
-    }
+fn a_rolling_upgrade_from_the_previous_release_is_valid() -> Result<()> {
+    let flags = format!(
+        "--workload=append,watch,kubernetes --faults=upgrade --rounds=3 --fault-time=2s --users --quotas \
+         --upgrade-from={}",
+        installed("released/f25e249/kvd")?.display()
+    );
+    Run::of(&kvd()?, &flags)?
+        .ends(0, &["start-upgrade: m2", "Porcupine, operations: valid"])
+        .map(drop)
+}
+
+#[test]
+fn users_quotas_and_large_values_outlast_merges_and_the_removal_of_dictionaries() -> Result<()> {
+    let flags = "--workload=large,set,lock,kubernetes --faults=kill,pause,members,swallow --users --quotas \
+                 --rate=400 --time=70s --fault-time=8s --timeout=3s";
+    let texts = ["quotas: valid", "upkeep: valid", "Porcupine, operations: valid"];
+    let history = Run::of(&kvd()?, flags)?.ends(0, &texts)?.file("history.edn")?;
+    ensure!(history.contains("database space exceeded"), "no write met a full quota");
     Ok(())
 }

@@ -1,19 +1,14 @@
 //! Runs `kvd-chaos` as a user does.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use kvd_kit::{programs, settings};
 use tempfile::TempDir;
 
-/// Repetitions of a run in which nothing went wrong, but chance or a busy machine kept an expected event from happening.
-const REPEATS_MAX: usize = 4;
-
 /// A run that has ended.
 pub(crate) struct Run {
-    server: PathBuf,
-    flags: String,
     code: Option<i32>,
     /// All that it printed.
     printed: String,
@@ -30,20 +25,12 @@ impl Run {
             chaos.arg(format!("--seed={}", settings::seed())).args(flags.split(' ')).output()?;
         let printed =
             String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-        let (server, flags) = (server.to_owned(), flags.to_owned());
-        Ok(Self { server, flags, code: output.status.code(), printed, folder })
+        Ok(Self { code: output.status.code(), printed, folder })
     }
 
-    /// Fails unless it ended with this exit code and printed all these texts. Only a valid run is ever repeated.
-    pub(crate) fn ends(mut self, code: i32, texts: &[&str]) -> Result<Self> {
-        let is_right =
-            |run: &Self| run.code == Some(code) && texts.iter().all(|it| run.printed.contains(it));
-        for _ in 0..REPEATS_MAX {
-            if self.code == Some(0) && !is_right(&self) {
-                self = Self::of(&self.server, &self.flags)?;
-            }
-        }
-        if !is_right(&self) {
+    /// Fails unless it ended with this exit code and printed all these texts.
+    pub(crate) fn ends(self, code: i32, texts: &[&str]) -> Result<Self> {
+        if self.code != Some(code) || !texts.iter().all(|it| self.printed.contains(it)) {
             let (printed, kept) = (self.printed, self.folder.keep());
             anyhow::bail!(
                 "expected {code} and {texts:?}, got {:?} in {kept:?}:\n{printed}",

@@ -72,6 +72,11 @@ pub(super) struct Compactions {
 }
 
 impl Compactions {
+    /// Any compaction up to this revision may have happened.
+    pub(super) fn up_to(done: Revision) -> Self {
+        Self { done, ..Self::default() }
+    }
+
     pub(super) fn begin(&mut self, id: OpId, request: &Request) {
         if let Request::Compact { revision } = request {
             self.open.insert(id, *revision);
