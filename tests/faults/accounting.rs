@@ -264,63 +264,52 @@ fn a_learner_without_a_quorum_answers_and_names_the_missing() -> Result<()> {
 
 #[test]
 fn each_leader_has_the_reason_for_which_it_came() -> Result<()> {
-    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
+    // Longer than a busy machine holds a process up, so that each election has the cause that this test gives it.
+    let flags = ["--election-timeout=3000".to_owned()];
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &flags)?;
     let (runtime, urls) = (Runtime::new()?, cluster.endpoints());
     let caller = Caller::new(&urls)?;
     let at = |member: usize| runtime.block_on(connect(&urls[member % 3], loopback_address()));
     let id = |member: usize| -> Result<u64> {
         Ok(caller.status(&urls[member % 3])?.header.context("a header")?.member_id)
     };
-    let ensure_told = |asked: usize, after: u64, reason: &str| {
-        let all = runtime.block_on(survey(&at(asked)?, ""))?.leaderships;
-        ensure!(all.is_sorted_by(|newer, older| newer.since_ms >= older.since_ms), "{all:?}");
-        ensure!(all.iter().any(|it| it.term > after && it.reason == reason), "{all:?}");
-        Ok(())
+    // Members learn a reason a moment after the leader.
+    let ensure_ended = |asked: usize, term: u64, reason: &str| {
+        let channel = at(asked)?;
+        wait::ok(reason, || {
+            let all = runtime.block_on(survey(&channel, ""))?.leaderships;
+            ensure!(all.is_sorted_by(|newer, older| newer.since_ms >= older.since_ms), "{all:?}");
+            let next = all.iter().rfind(|it| it.term > term);
+            ensure!(next.is_some_and(|it| it.reason == reason), "after term {term}: {all:?}");
+            Ok(())
+        })
     };
     let leadership = || {
         let leader = caller.leader()?;
-        // Each member notes a leader a moment after it has heard from it.
         caller.put("a", "1")?;
         anyhow::Ok((leader, caller.status(&urls[leader])?.raft_term))
     };
-    wait::ok("the founding is told", || ensure_told(0, 0, "the first election"))?;
+    ensure_ended(0, 0, "the first election")?;
 
-    // On a busy machine an election timeout may come before the cause, so each cause is repeated until it has acted.
-    let (_, term) = leadership()?;
-    wait::ok("a handover is told", || {
-        let (leader, _) = leadership()?;
-        let request = etcd::MoveLeaderRequest { target_id: id(leader + 1)? };
-        runtime.block_on(MaintenanceClient::new(at(leader)?).move_leader(request))?;
-        ensure_told(leader + 2, term, "the previous leader handed over on request")
-    })?;
+    let (leader, term) = leadership()?;
+    let request = etcd::MoveLeaderRequest { target_id: id(leader + 1)? };
+    runtime.block_on(MaintenanceClient::new(at(leader)?).move_leader(request))?;
+    ensure_ended(leader + 2, term, "the previous leader handed over on request")?;
 
-    wait::ok("silence is told", || {
-        let (leader, term) = leadership()?;
-        cluster.member(leader).pause()?;
-        let has_ended = wait_for_successor(&caller, &urls, leader);
-        cluster.member(leader).resume()?;
-        has_ended?;
-        ensure_told(leader + 1, term, "no leader was heard for an election timeout")
-    })?;
+    let (leader, silent) = leadership()?;
+    let silence = "no leader was heard for an election timeout";
+    cluster.member(leader).pause()?;
+    ensure_ended(leader + 1, silent, silence)?;
+    cluster.member(leader).resume()?;
+    wait::until("it follows", || Ok(caller.status(&urls[leader])?.raft_term > silent))?;
 
-    wait::ok("the end of a process is told", || {
-        let (leader, term) = leadership()?;
-        cluster.member(leader).kill()?;
-        let has_ended = wait_for_successor(&caller, &urls, leader);
-        cluster.member(leader).restart()?;
-        has_ended?;
-        // The member that starts again has seen none of this.
-        ensure_told(leader, term, "the previous leader's process ended")
-    })
-}
-
-/// Waits until another member than this one leads.
-fn wait_for_successor(caller: &Caller, urls: &[String], former: usize) -> Result<()> {
-    let leads = |further: usize| {
-        let status = caller.status(&urls[(former + further) % urls.len()]);
-        status.is_ok_and(|it| it.header.is_some_and(|header| header.member_id == it.leader))
-    };
-    wait::until("another member leads", || Ok((1..urls.len()).any(leads)))
+    let (leader, term) = leadership()?;
+    cluster.member(leader).kill()?;
+    ensure_ended(leader + 1, term, "the previous leader's process ended")?;
+    // The member that starts again has seen none of this.
+    cluster.member(leader).restart()?;
+    ensure_ended(leader, term, "the previous leader's process ended")?;
+    ensure_ended(leader, silent, silence)
 }
 
 const MODEST_CLIENTS: usize = 1000;

@@ -4,50 +4,30 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{JoinHandle, spawn};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use kvd_client::Options;
 use kvd_kit::cluster::{Cluster, Program};
+use kvd_kit::wait::TIMEOUT;
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::ledger::Ledger;
+use kvd_tests::fault::load::{Habits, Load, Shape};
 
 const FORCE: &str = "--force-new-cluster";
 
-/// Writes through one endpoint until told to stop, and ignores errors.
-struct Insistent {
-    stop: Arc<AtomicBool>,
-    /// Returns the acknowledged keys.
-    writer: JoinHandle<anyhow::Result<Vec<String>>>,
-}
-
-impl Insistent {
-    fn start(endpoint: &str, prefix: &str) -> Self {
-        let (endpoint, prefix) = (endpoint.to_owned(), prefix.to_owned());
-        let stop = Arc::<AtomicBool>::default();
-        let told = Arc::clone(&stop);
-        let writer = spawn(move || {
-            let mut acknowledged = Vec::new();
-            for number in 0.. {
-                if told.load(Ordering::Relaxed) {
-                    break;
-                }
-                // A new connection each time, like a command line tool.
-                let caller = Caller::new(std::slice::from_ref(&endpoint))?;
-                let key = format!("{prefix}{number}");
-                if caller.raw_put(&endpoint, &key, Vec::new()).is_ok() {
-                    acknowledged.push(key);
-                }
-            }
-            Ok(acknowledged)
-        });
-        Self { stop, writer }
-    }
-
-    fn stop(self) -> anyhow::Result<Vec<String>> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.writer.join().map_err(|_| anyhow::anyhow!("a writer panicked"))?
-    }
+/// A writer for each of the two old members.
+fn write_to_old_members(cluster: &Cluster) -> anyhow::Result<Vec<Load>> {
+    let write = |at: usize| {
+        let mut options =
+            Options::new([&cluster.endpoints()[at]]).request_timeout(Duration::from_secs(5));
+        // The client does not give a frozen member up.
+        options.silence_timeout = TIMEOUT;
+        options.connect_timeout = TIMEOUT;
+        let shape = Shape { prefix: format!("old/{at}/"), writers: 2, value_bytes: 0 };
+        Load::of(options, shape, Habits { reconnects: true, ..Habits::PUTS })
+    };
+    [1, 2].into_iter().map(write).collect()
 }
 
 fn three() -> anyhow::Result<(Cluster, Caller)> {
@@ -69,7 +49,7 @@ fn force_first(cluster: &mut Cluster) -> anyhow::Result<Caller> {
 /// The old members end, and the forced cluster has everything that they acknowledged to these writers.
 fn ensure_one_cluster(
     cluster: &mut Cluster,
-    writers: Vec<Insistent>,
+    writers: Vec<Load>,
     forced: &Caller,
 ) -> anyhow::Result<()> {
     for at in [1, 2] {
@@ -80,11 +60,12 @@ fn ensure_one_cluster(
             cluster.members()[at].tail()
         );
     }
+    let mut ledger = Ledger::default();
     for writer in writers {
-        for key in writer.stop()? {
-            ensure!(forced.get(&key)?.is_some(), "{key} was acknowledged by a second cluster");
-        }
+        ledger.merge(writer.stop()?);
     }
+    let (kvs, _) = forced.all(&cluster.endpoints()[0], "old/")?;
+    ledger.ensure_kept(&kvs).context("a second cluster has acknowledged writes")?;
     forced.put("k", "after")?;
     Ok(())
 }
@@ -96,8 +77,7 @@ fn old_members_that_return_together_are_no_second_cluster() -> anyhow::Result<()
         cluster.member(at).terminate()?;
     }
     let forced = force_first(&mut cluster)?;
-    let endpoints = cluster.endpoints();
-    let writers = vec![Insistent::start(&endpoints[1], "a"), Insistent::start(&endpoints[2], "b")];
+    let writers = write_to_old_members(&cluster)?;
     cluster.member(1).spawn()?;
     cluster.member(2).spawn()?;
     ensure_one_cluster(&mut cluster, writers, &forced)
@@ -110,9 +90,8 @@ fn old_members_that_thaw_are_no_second_cluster() -> anyhow::Result<()> {
         cluster.members()[at].pause()?;
     }
     cluster.member(0).kill()?;
-    let endpoints = cluster.endpoints();
     // Their requests wait in the sockets of the frozen processes.
-    let writers = vec![Insistent::start(&endpoints[1], "a"), Insistent::start(&endpoints[2], "b")];
+    let writers = write_to_old_members(&cluster)?;
     let forced = force_first(&mut cluster)?;
     for at in [1, 2] {
         cluster.members()[at].resume()?;

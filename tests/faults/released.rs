@@ -26,6 +26,8 @@ struct Release {
     lease: (i64, i64, &'static str),
     /// Whether authentication is enabled, with the users `root` and `shop`.
     has_users: bool,
+    /// Whether `app/` has a quota of 1 MB and 100 keys.
+    has_quota: bool,
 }
 
 const DF77319: Release = Release {
@@ -34,6 +36,7 @@ const DF77319: Release = Release {
     hash: 3_042_415_808,
     lease: (8_358_827_098_180_589_850, 315_360_000, "leased"),
     has_users: false,
+    has_quota: false,
 };
 
 const A91B04F: Release = Release {
@@ -42,6 +45,16 @@ const A91B04F: Release = Release {
     hash: 486_758_929,
     lease: (456_481_785_418_690_718, 100_000_000, "app/leased"),
     has_users: true,
+    has_quota: false,
+};
+
+const F25E249: Release = Release {
+    commit: "f25e249",
+    revision: 97,
+    hash: 3_059_618_654,
+    lease: (6_673_345_912_638_210_604, 100_000_000, "app/leased"),
+    has_users: true,
+    has_quota: true,
 };
 
 /// The password of both users.
@@ -65,7 +78,30 @@ fn data_directories_of_a91b04f_open_whole() -> Result<()> {
     let archive = Archive::unpack(&A91B04F)?;
     let founders = archive.start_founders()?;
     founders.members.iter().try_for_each(|member| archive.check(member))?;
-    founders.members.iter().try_for_each(check_session)
+    let request_id = "926e43350118736c.77.1.0";
+    founders.members.iter().try_for_each(|member| check_session(member, request_id, &A91B04F))
+}
+
+#[test]
+fn data_directories_of_f25e249_open_whole() -> Result<()> {
+    let archive = Archive::unpack(&F25E249)?;
+    let founders = archive.start_founders()?;
+    founders.members.iter().try_for_each(|member| archive.check(member))?;
+    let request_id = "5863a1ac2c2df3a7.117.1.0";
+    founders.members.iter().try_for_each(|member| check_session(member, request_id, &F25E249))
+}
+
+#[test]
+fn the_snapshot_of_f25e249_restores_whole() -> Result<()> {
+    Archive::unpack(&F25E249)?.check_restores(&["snap.db"])
+}
+
+/// The backup's snapshot is empty. Only its two journals have the keys, the dictionaries, the quota and the users.
+#[test]
+fn the_encrypted_backup_of_f25e249_restores_whole() -> Result<()> {
+    let archive = Archive::unpack(&F25E249)?;
+    let location = format!("file://{}/backups", archive.path().display());
+    archive.check_restores(&[&location, "--backup-key-file=backup.key"])
 }
 
 #[test]
@@ -173,7 +209,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Checks that a member has the archive's keys with their revisions, its lease and its users.
+    /// Checks that a member has the archive's keys with their revisions, its lease, its quota and its users.
     fn check_state(&self, member: &Member) -> Result<()> {
         let content = std::fs::read(self.path().join("content.json"))?;
         let expected: Value = serde_json::from_slice(&content)?;
@@ -187,6 +223,11 @@ impl Archive {
         let lease = root.run(async |client| client.lease_time_to_live(id, true).await)?;
         assert_eq!(lease.granted_ttl, ttl);
         assert_eq!(lease.keys, [key]);
+
+        let quotas = root.run(async |client| client.quota_list(Default::default()).await)?.quotas;
+        let found = quotas.iter().map(|it| (it.limits.map(|it| (it.bytes, it.keys)), it.used_keys));
+        let expected = self.release.has_quota.then_some((Some((Some(1_000_000), Some(100))), 10));
+        assert_eq!(found.collect::<Vec<_>>(), Vec::from_iter(expected));
 
         if self.release.has_users { self.check_users(member) } else { Ok(()) }
     }
@@ -229,9 +270,8 @@ impl Archive {
     }
 }
 
-/// Repeats the last write in the log of a91b04f with its request ID. The session must return the stored response.
-fn check_session(member: &Member) -> Result<()> {
-    const REQUEST_ID: &str = "926e43350118736c.77.1.0";
+/// Repeats the last write in a release's log with its request ID. The session must return the stored response.
+fn check_session(member: &Member, request_id: &str, release: &Release) -> Result<()> {
     let response = Caller::with(Options::new([member.client_url()]))?.run(async |client| {
         let login = AuthenticateRequest { name: "shop".into(), password: PASSWORD.into() };
         let token = client.authenticate(login).await?.token;
@@ -239,13 +279,13 @@ fn check_session(member: &Member) -> Result<()> {
         let mut request = tonic::Request::new(put);
         request.set_timeout(wait::TIMEOUT);
         request.metadata_mut().insert("token", token.parse()?);
-        request.metadata_mut().insert("kvd-request-id", REQUEST_ID.parse()?);
+        request.metadata_mut().insert("kvd-request-id", request_id.parse()?);
         anyhow::Ok(KvClient::new(client.channel()).put(request).await?)
     })?;
     let is_repeated = response.metadata().get("kvd-repeated").is_some_and(|value| value == "true");
     ensure!(is_repeated, "{} applied the write again", member.name());
     let header = response.into_inner().header.context("a response has a header")?;
-    assert_eq!(header.revision, A91B04F.revision);
+    assert_eq!(header.revision, release.revision);
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use kvd_kit::wait;
 use crate::measure::Measured;
 use crate::network::{CLIENTS, Network};
 use crate::site::{LOOK, MEMBERS, Process, Role, Site, holders, shell};
-use crate::writer::{Writer, client};
+use crate::writer::{client, write};
 
 /// Longest time without an answer when the program on the holder is killed, and when the holder loses its network.
 const LIMITS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(5)];
@@ -66,7 +66,7 @@ fn kvd_moves_a_virtual_address_itself() -> Result<()> {
         holders(&names, address)?.pop().context("it has moved")
     };
     holder()?;
-    let writer = Writer::start(&site.network, address)?;
+    let writer = write(&site.network, address)?;
     let guard = Guard::start(names.clone(), address);
     let faults = [
         ("the holder's member is killed", LIMITS[0]),
@@ -76,8 +76,7 @@ fn kvd_moves_a_virtual_address_itself() -> Result<()> {
     let mut measured = faults.map(Measured::new);
     for _ in 0..runs(1) {
         for (fault, measured) in measured.iter_mut().enumerate() {
-            let served = writer.count();
-            wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
+            writer.wait_acknowledged(20)?;
             let place = holder()?;
             let begin = Instant::now();
             match fault {
@@ -86,7 +85,7 @@ fn kvd_moves_a_virtual_address_itself() -> Result<()> {
                 _ => site.kill(Role::Addresses, place)?,
             }
             wait::let_pass(AFTER);
-            measured.add(writer.silence(begin));
+            measured.add(writer.gap(begin));
             match fault {
                 0 => site.start(Role::Member, place)?,
                 1 => site.network.heal()?,
@@ -95,7 +94,7 @@ fn kvd_moves_a_virtual_address_itself() -> Result<()> {
             site.until_healthy(place)?;
         }
     }
-    writer.end()?;
+    writer.stop()?;
     let shared = guard.end()?;
     eprintln!("two holders for at most {shared:.2?}");
     ensure!(shared <= SHARED_MAX, "two hosts held {address} for {shared:?}");
@@ -140,20 +139,19 @@ fn bird_announces_healthy_hosts() -> Result<()> {
         })
     };
     leads_to(MEMBERS)?;
-    let writer = Writer::start(&site.network, address)?;
+    let writer = write(&site.network, address)?;
     let mut measured = Measured::new(("a member is killed", LIMITS[0]));
     for place in 0..MEMBERS {
-        let served = writer.count();
-        wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
+        writer.wait_acknowledged(20)?;
         let begin = Instant::now();
         site.kill(Role::Member, place)?;
         leads_to(MEMBERS - 1)?;
         wait::let_pass(AFTER);
-        measured.add(writer.silence(begin));
+        measured.add(writer.gap(begin));
         site.start(Role::Member, place)?;
         leads_to(MEMBERS)?;
     }
-    writer.end()?;
+    writer.stop()?;
     measured.judge()
 }
 
@@ -203,34 +201,32 @@ fn moves(mut site: Site, role: Role, first: usize) -> Result<()> {
     let returned =
         || wait::until("the first host holds it", || Ok(holders(&names, address)? == [0]));
     returned()?;
-    let writer = Writer::start(&site.network, address)?;
+    let writer = write(&site.network, address)?;
     let faults = ["the holder's program is killed", "the holder is cut off"];
     let mut measured = [(faults[0], LIMITS[0]), (faults[1], LIMITS[1])].map(Measured::new);
     let guard = Guard::start(names.clone(), address);
     for _ in 0..runs(1) {
-        let served = writer.count();
-        wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
+        writer.wait_acknowledged(20)?;
         let begin = Instant::now();
         site.kill(role, first)?;
         wait::let_pass(AFTER);
-        measured[0].add(writer.silence(begin));
+        measured[0].add(writer.gap(begin));
         site.start(role, first)?;
         returned()?;
 
-        let served = writer.count();
-        wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
+        writer.wait_acknowledged(20)?;
         let begin = Instant::now();
         // A holder that is cut off from the clients harms none of them.
         guard.ignore(Some(0));
         site.network.cut_off(first)?;
         wait::let_pass(AFTER);
-        measured[1].add(writer.silence(begin));
+        measured[1].add(writer.gap(begin));
         site.network.heal()?;
         guard.ignore(None);
         site.until_healthy(first)?;
         returned()?;
     }
-    writer.end()?;
+    writer.stop()?;
     let shared = guard.end()?;
     eprintln!("two holders for at most {shared:.2?}");
     ensure!(shared <= SHARED_MAX, "two hosts held {address} for {shared:?}");

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use crate::measure::Measured;
 use crate::network::Network;
 use crate::site::{MEMBERS, Role, Site};
-use crate::writer::{Writer, client};
+use crate::writer::{client, write};
 
 /// Longest time without an answer when a follower is killed, and when the leader is killed.
 const LIMITS: [Duration; 2] = [Duration::from_millis(1500), Duration::from_millis(2500)];
@@ -28,22 +28,22 @@ fn haproxy_replaces_a_killed_member() -> Result<()> {
     let mut site = Site::new(&["haproxy"], 1, settings)?;
     site.start(Role::Balancer, MEMBERS)?;
     site.until_healthy(MEMBERS)?;
-    let writer = Writer::start(&site.network, Network::address(MEMBERS))?;
+    let writer = write(&site.network, Network::address(MEMBERS))?;
     let mut measured = [("a follower is killed", LIMITS[0]), ("the leader is killed", LIMITS[1])]
         .map(Measured::new);
     for _ in 0..runs(1) {
         for (is_leader, measured) in [false, true].into_iter().zip(&mut measured) {
-            wait::until("the writer is served", || Ok(writer.count() > 20))?;
+            writer.wait_acknowledged(20)?;
             let member = site.member(is_leader)?;
             let begin = Instant::now();
             site.kill(Role::Member, member)?;
             wait::let_pass(AFTER);
-            measured.add(writer.silence(begin));
+            measured.add(writer.gap(begin));
             site.start(Role::Member, member)?;
             site.until_healthy(member)?;
         }
     }
-    writer.end()?;
+    writer.stop()?;
     measured.iter().try_for_each(Measured::judge)
 }
 
@@ -53,19 +53,17 @@ fn a_rolling_restart_behind_haproxy_fails_no_request() -> Result<()> {
     let mut site = Site::new(&["haproxy"], 1, settings)?;
     site.start(Role::Balancer, MEMBERS)?;
     site.until_healthy(MEMBERS)?;
-    let writer = Writer::start(&site.network, Network::address(MEMBERS))?;
+    let writer = write(&site.network, Network::address(MEMBERS))?;
     for _ in 0..runs(1) {
         for member in 0..MEMBERS {
-            let served = writer.count();
-            wait::until("the writer is served", || Ok(writer.count() > served + 20))?;
+            writer.wait_acknowledged(20)?;
             site.restart(member)?;
             site.until_healthy(member)?;
         }
     }
-    let (failed, answered) = (writer.failed(), writer.count());
-    eprintln!("{failed} requests failed, {answered} were answered");
-    ensure!(failed == 0, "{failed} requests failed");
-    writer.end()
+    let answered = writer.stop_without_failures()?.acknowledged();
+    eprintln!("all {answered} requests were answered");
+    Ok(())
 }
 
 #[test]

@@ -6,9 +6,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use kvd_client::{Client, Options};
 use kvd_kit::cluster::{Cluster, Place, Program};
 use kvd_kit::wait::{self, TIMEOUT};
+use kvd_tests::fault::load::Load;
 use tempfile::TempDir;
 
-use crate::crowd::{Crowd, judge};
+use crate::crowd::{self, judge};
 use crate::measure::data_folder;
 use crate::network::Network;
 
@@ -55,14 +56,14 @@ struct Scene {
 
 fn scene(fault: Fault) -> Result<()> {
     let mut scene = Scene::new()?;
-    let crowd = Crowd::start(&scene.network, scene.cluster.endpoints(), CLIENTS)?;
+    let crowd = crowd::start(&scene.network, scene.cluster.endpoints(), CLIENTS)?;
     scene.until_spread(&crowd).context("at the beginning")?;
     for (is_leader, limit) in [(false, LIMITS[0]), (true, LIMITS[1])] {
         let member = scene.member(is_leader)?;
         let begin = Instant::now();
         scene.begin(fault, member)?;
         wait::let_pass(AWAY);
-        let calls = crowd.since(begin);
+        let calls = crowd.calls(begin);
         let who = if is_leader { "leader" } else { "follower" };
         let longest = judge(&calls, limit)
             .with_context(|| format!("{fault:?} of the {who}, begun at {begin:?}"))?;
@@ -72,7 +73,7 @@ fn scene(fault: Fault) -> Result<()> {
     let back = Instant::now();
     scene.until_spread(&crowd).context("after the member was back")?;
     eprintln!("{fault:?}: spread as before after {:?}", back.elapsed());
-    crowd.stop()
+    crowd.stop().map(drop)
 }
 
 impl Scene {
@@ -143,12 +144,12 @@ impl Scene {
     }
 
     /// Waits until each member serves its share of the clients, and has its share of their connections.
-    fn until_spread(&self, crowd: &Crowd) -> Result<()> {
+    fn until_spread(&self, crowd: &Load) -> Result<()> {
         let begin = Instant::now();
         loop {
             let since = Instant::now();
             wait::let_pass(10 * LOOK);
-            let served = crowd.served_by(since);
+            let served = crowd::served_by(crowd, since);
             let connections: Vec<usize> =
                 (0..3).map(|member| self.network.connections(member)).collect::<Result<_>>()?;
             let fair = |count: &usize| SHARE.contains(count);

@@ -17,6 +17,7 @@ use kvd_tests::snapshot::{restore, run};
 
 use super::upgrade::install;
 
+/// The releases that know only the first format.
 const RELEASES: [&str; 2] = ["df77319", "a91b04f"];
 
 /// Flags with which members purge their logs soon.
@@ -53,7 +54,8 @@ fn the_way_back_is_open_until_the_log_has_a_new_kind_of_entry() -> Result<()> {
     let member = cluster.member(0);
     kvctl(member, &["put", "k", "v"])?;
     kvctl(member, &["lease", "grant", "600"])?;
-    for program in [released(RELEASES[0])?, released(RELEASES[1])?, programs::kvd()?] {
+    let [first, second] = RELEASES.map(released);
+    for program in [released("f25e249")?, first?, second?, programs::kvd()?] {
         member.terminate()?;
         install(&program, &installed)?;
         member.restart()?;
@@ -129,26 +131,13 @@ fn users_of_a91b04f_change_the_format_even_after_df77319_ran() -> Result<()> {
 }
 
 #[test]
-fn quotas_wait_for_all_members_and_change_the_format() -> Result<()> {
+fn quotas_change_the_format() -> Result<()> {
     let folder = memory_folder()?;
-    let installed = folder.path().join("kvd");
-    install(&programs::kvd()?, &installed)?;
-    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 3, &[])?;
-    let set = ["quota", "set", "k", "--keys=1"];
-    for program in [released(RELEASES[0])?, released(RELEASES[1])?, programs::kvd()?] {
-        cluster.member(2).terminate()?;
-        let refusal = kvctl(cluster.member(0), &set).err().context("a member is down")?;
-        ensure!(refusal.to_string().contains("once all members answer"), "{refusal}");
-        install(&program, &installed)?;
-        cluster.member(2).restart()?;
-        if program != programs::kvd()? {
-            wait::until("the quota is refused because of the release", || {
-                let refusal = kvctl(cluster.member(0), &set).err().context("a member is old")?;
-                Ok(refusal.to_string().contains("a release without quotas"))
-            })?;
-        }
-    }
-    wait::ok("the quota is set", || kvctl(cluster.member(0), &set))?;
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
+    // Every release that may run beside this one knows quotas, so a member may be down.
+    cluster.member(2).terminate()?;
+    kvctl(cluster.member(0), &["quota", "set", "k", "--keys=1"])?;
+    cluster.member(2).restart()?;
     kvctl(cluster.member(2), &["put", "k", "v"])?;
 
     // etcd ignores the quota in a snapshot.

@@ -1,4 +1,5 @@
 //! kvd with other programs: etcd and its tools, client libraries, Kubernetes, Helm, Prometheus, and kvd's releases.
+//! Tests that wait long in real time are here too.
 //!
 //! `.ci/run peers` installs the programs and runs these tests.
 
@@ -24,6 +25,7 @@ mod migrate;
 mod moves;
 mod openssl;
 mod prometheus;
+mod reclaim;
 mod rights;
 mod sessions;
 mod snap;

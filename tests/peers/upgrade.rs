@@ -1,29 +1,31 @@
 //! Upgrades from the programs of earlier releases, which `tests/get-released` installs.
 //!
-//! A cluster is upgraded member by member under load, old and new members send each other snapshots, the released kvctl
-//! works with the new kvd, and the new programs restore the snapshots and backups that the released ones write.
+//! A cluster of the previous release is upgraded member by member under load, and its members exchange snapshots with
+//! new ones. A cluster of an older release must stop for its upgrade. Each released kvctl works with the new kvd, and the
+//! new programs restore the snapshots and backups that the released ones write.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kvd_client::proto::etcdserverpb::{
     CompactionRequest, MoveLeaderRequest, RangeRequest, RangeResponse,
 };
 use kvd_client::proto::mvccpb::KeyValue;
-use kvd_client::{Client, EtcdError, Options, Update, Watch, prefix_range};
+use kvd_client::{EtcdError, Options, Update, Watch, prefix_range};
 use kvd_cluster::Plan;
 use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
 use kvd_kit::{programs, wait};
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::ledger::{Fate, Ledger};
-use kvd_tests::fault::load::{Load, Shape};
+use kvd_tests::fault::load::{Habits, Load, Shape};
+use kvd_tests::fault::refusal::{Refusal, picture};
 use kvd_tests::tokens::Token;
 use kvd_tests::values::object;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 /// An earlier release.
 struct Release {
@@ -34,6 +36,11 @@ struct Release {
 
 const DF77319: Release = Release { commit: "df77319", has_users: false };
 const A91B04F: Release = Release { commit: "a91b04f", has_users: true };
+/// The previous release. Members run beside no older one.
+const F25E249: Release = Release { commit: "f25e249", has_users: true };
+
+/// The two ways of an upgrade from an older release.
+const WAYS: [&str; 2] = ["upgrade all members to 0.2.0 first", "stop all members"];
 
 /// The password of all users.
 const PASSWORD: &str = "secret";
@@ -48,23 +55,23 @@ const VALUE_BYTES: usize = 256;
 const NO_ELECTIONS: &str = "--election-timeout=5000";
 
 #[test]
-fn df77319_is_replaced_member_by_member() -> Result<()> {
-    replace_member_by_member(&DF77319)
+fn df77319_is_replaced_only_if_all_members_stop() -> Result<()> {
+    replace_all_at_once(&DF77319)
 }
 
 #[test]
-fn a91b04f_is_replaced_member_by_member() -> Result<()> {
-    replace_member_by_member(&A91B04F)
+fn a91b04f_is_replaced_only_if_all_members_stop() -> Result<()> {
+    replace_all_at_once(&A91B04F)
 }
 
 #[test]
-fn members_of_df77319_and_new_members_exchange_snapshots() -> Result<()> {
-    exchange_snapshots(&DF77319)
+fn kvctl_of_f25e249_works_with_the_new_kvd() -> Result<()> {
+    use_released_kvctl(&F25E249)
 }
 
 #[test]
-fn members_of_a91b04f_and_new_members_exchange_snapshots() -> Result<()> {
-    exchange_snapshots(&A91B04F)
+fn a_snapshot_that_f25e249_saves_restores_whole() -> Result<()> {
+    restore_snapshot(&F25E249)
 }
 
 #[test]
@@ -139,22 +146,18 @@ fn the_secret_of_a91b04f_is_replaced_once() -> Result<()> {
     ensure!(!Token::of_root(endpoint, PASSWORD)?.has_secret_in(&content)?);
 
     install(&programs::kvd()?, &installed)?;
-    let caller = Caller::with(A91B04F.options(&endpoints))?;
-    let mut restart = |member| {
-        cluster.member(member).terminate()?;
-        cluster.member(member).restart()?;
-        move_leader(&caller, &endpoints, member)
-    };
-    for member in 0..3 {
-        ensure!(wait::ok("m2 answers", || old.is_valid_at(&endpoints[2]))?, "it is still old");
-        restart(member)?;
-    }
+    restart_all(&mut cluster)?;
     wait::until("the old token is refused", || {
         Ok(!old.is_valid_at(&endpoints[2]).unwrap_or(true))
     })?;
     let new = Token::of_root(&endpoints[2], PASSWORD)?;
     ensure!(!new.has_secret_in(&content)?);
-    (0..3).try_for_each(restart)?;
+    let caller = Caller::with(A91B04F.options(&endpoints))?;
+    for member in 0..3 {
+        cluster.member(member).terminate()?;
+        cluster.member(member).restart()?;
+        move_leader(&caller, &endpoints, member)?;
+    }
     ensure!(wait::ok("m2 answers", || new.is_valid_at(&endpoints[2]))?);
     Ok(())
 }
@@ -188,7 +191,7 @@ fn a_long_name_that_a91b04f_accepted_is_kept() -> Result<()> {
     kvctl.run(&["role", "delete", &name]).map(drop)
 }
 
-/// An old member would stop at a compressed value. The way back is the one of the page on upgrades.
+/// The way back is the one of the page on upgrades.
 #[test]
 fn values_are_compressed_after_the_upgrade_and_can_return_to_a91b04f() -> Result<()> {
     let directory = memory_folder()?;
@@ -197,7 +200,6 @@ fn values_are_compressed_after_the_upgrade_and_can_return_to_a91b04f() -> Result
     install(&old_kvd, &installed)?;
     let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 3, &[])?;
     let endpoints = cluster.endpoints();
-    let caller = Caller::new(&endpoints)?;
     let write = |at: usize| {
         let caller = Caller::new(&endpoints[at..=at])?;
         (0..20)
@@ -205,14 +207,9 @@ fn values_are_compressed_after_the_upgrade_and_can_return_to_a91b04f() -> Result
     };
     let format_file = cluster.members()[0].data_dir().join("member/FORMAT");
     let is_compressed = || Ok(std::fs::read_to_string(&format_file)?.contains("format 4\n"));
+    write(0)?;
     install(&programs::kvd()?, &installed)?;
-    for member in 0..3 {
-        write(0)?;
-        caller.ensure_same_hashes()?;
-        ensure!(!is_compressed()?, "m{member} is still old");
-        cluster.member(member).terminate()?;
-        cluster.member(member).restart()?;
-    }
+    restart_all(&mut cluster)?;
     wait::until("values are compressed", || write(0).and_then(|()| is_compressed()))?;
     write(0)?;
 
@@ -240,7 +237,62 @@ fn values_are_compressed_after_the_upgrade_and_can_return_to_a91b04f() -> Result
     Ok(())
 }
 
-fn replace_member_by_member(release: &Release) -> Result<()> {
+/// A new member stops among old ones, an old one is refused among new ones, and neither harms its data directory.
+fn replace_all_at_once(release: &Release) -> Result<()> {
+    let directory = memory_folder()?;
+    let (installed, old_kvd) = (directory.path().join("kvd"), release.program("kvd")?);
+    install(&old_kvd, &installed)?;
+    let mut cluster = Cluster::start_in_memory(&Program::Kvd(installed.clone()), 3, &[])?;
+    let endpoints = cluster.endpoints();
+    let before = fill(release, &endpoints)?;
+
+    let first = cluster.member(0);
+    first.terminate()?;
+    let files = picture(first.data_dir())?;
+    Refusal::of(&programs::kvd()?, first.arguments(), None)?.ensure_says(&WAYS)?;
+    ensure!(picture(first.data_dir())? == files, "the new program has changed the directory");
+    first.restart()?;
+    assert_eq!(State::read(release, &endpoints[0], before.revision)?, before);
+
+    // The operator forgets to upgrade m2.
+    (0..3).try_for_each(|at| cluster.member(at).terminate().map(drop))?;
+    install(&programs::kvd()?, &installed)?;
+    (0..2).try_for_each(|at| cluster.member(at).spawn())?;
+    cluster.members()[..2].iter().try_for_each(|member| member.wait_ready())?;
+    install(&old_kvd, &installed)?;
+    cluster.member(2).spawn()?;
+    let caller = Caller::with(release.options(&endpoints[..2]))?;
+    let written = caller.put("after", "the upgrade")?;
+    for member in &cluster.members()[..2] {
+        WAYS.iter().try_for_each(|way| member.wait_log(way))?;
+    }
+    // Without a leader, it may not answer at all.
+    let status = caller
+        .run(async |client| timeout(Duration::from_secs(2), client.status(&endpoints[2])).await);
+    let at_old = status.ok().and_then(|status| status.ok()?.header);
+    ensure!(at_old.is_none_or(|it| it.revision < written), "the old member gets entries");
+
+    cluster.member(2).kill()?;
+    install(&programs::kvd()?, &installed)?;
+    cluster.member(2).restart()?;
+    Caller::with(release.options(&endpoints))?.ensure_same_hashes()?;
+    for endpoint in &endpoints {
+        assert_eq!(State::read(release, endpoint, before.revision)?, before, "{endpoint}");
+    }
+    Ok(())
+}
+
+/// Stops all members, and then starts all.
+fn restart_all(cluster: &mut Cluster) -> Result<()> {
+    let members = 0..cluster.members().len();
+    members.clone().try_for_each(|at| cluster.member(at).terminate().map(drop))?;
+    members.into_iter().try_for_each(|at| cluster.member(at).spawn())?;
+    cluster.members().iter().try_for_each(|member| member.wait_ready())
+}
+
+#[test]
+fn the_previous_release_is_replaced_member_by_member() -> Result<()> {
+    let release = &F25E249;
     let directory = tempfile::tempdir()?;
     let installed = directory.path().join("kvd");
     // The first call may build kvd, which must not happen under load.
@@ -264,10 +316,10 @@ fn replace_member_by_member(release: &Release) -> Result<()> {
         traffic.wait_for_writes()?;
         cluster.member(member).restart()?;
         traffic.wait_for_writes()?;
-        add_user(release, &endpoints, member)?;
+        let kvctl = release.as_root(Kvctl::new(programs::kvctl()?, &endpoints[member..=member]));
+        kvctl.run(&["user", "add", &format!("m{member}:{PASSWORD}")])?;
         move_leader(&caller, &endpoints, member)?;
         traffic.wait_for_writes()?;
-        add_user(release, &endpoints, member)?;
         caller.run(async |client| client.lease_keep_alive_once(before.lease).await)?;
     }
 
@@ -278,14 +330,16 @@ fn replace_member_by_member(release: &Release) -> Result<()> {
     }
     let users =
         release.as_root(Kvctl::new(programs::kvctl()?, &endpoints)).run(&["user", "list"])?;
-    assert_eq!(users, if release.has_users { "m0\nm1\nm2\nroot\nshop\n" } else { "m2\n" });
+    assert_eq!(users, "m0\nm1\nm2\nroot\nshop\n");
     caller.run(async |client| client.lease_revoke(before.lease).await)?;
     ensure!(caller.get(LEASED)?.is_none(), "the key outlived its lease");
     Ok(())
 }
 
 /// A follower that is stopped for long gets a snapshot: a new one from an old leader, then an old one from a new leader.
-fn exchange_snapshots(release: &Release) -> Result<()> {
+#[test]
+fn members_of_the_previous_release_and_new_members_exchange_snapshots() -> Result<()> {
+    let release = &F25E249;
     let directory = tempfile::tempdir()?;
     let installed = directory.path().join("kvd");
     install(&release.program("kvd")?, &installed)?;
@@ -335,23 +389,6 @@ fn move_leader(caller: &Caller, endpoints: &[String], to: usize) -> Result<()> {
         ensure!(caller.leader()? == to, "m{to} is not the leader");
         Ok(())
     })
-}
-
-/// Adds a user with the name of `member`, which has just been upgraded, through that member. If an old member does not
-/// know users, the request must be refused: that member would stop at the log entry.
-fn add_user(release: &Release, endpoints: &[String], member: usize) -> Result<()> {
-    let kvctl = release.as_root(Kvctl::new(programs::kvctl()?, &endpoints[member..=member]));
-    let must_refuse = !release.has_users && member + 1 < endpoints.len();
-    let user = format!("m{member}:{PASSWORD}");
-    // The member refuses with another error while a peer is slow to report its version.
-    let (is_added, error) = wait::some("the request for a user is decided", || {
-        let output = kvctl.output(&["user", "add", &user])?;
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        let is_added = output.status.success() || error.contains("user name already exists");
-        Ok((is_added || error.contains("not capable")).then_some((is_added, error)))
-    })?;
-    ensure!(is_added != must_refuse, "m{member}: user added: {is_added}. {error}");
-    Ok(())
 }
 
 fn use_released_kvctl(release: &Release) -> Result<()> {
@@ -507,33 +544,35 @@ impl State {
 struct Traffic {
     /// Also checks that reads are linearizable. Its short timeout may fail a write on a busy machine.
     load: Load,
-    /// These writers wait as long as a [`Caller`], and end at their first failed request.
-    writers: Vec<JoinHandle<Result<Ledger>>>,
-    stop: Arc<AtomicBool>,
+    /// These writers wait as long as a [`Caller`], and none of their requests may fail.
+    patient: Vec<Load>,
     watcher: JoinHandle<Result<()>>,
     /// The keys in the order of the watch's events.
     watched: Arc<Mutex<Vec<KeyValue>>>,
 }
 
 impl Traffic {
-    /// The writers and the watch run on the thread of `caller`.
+    /// The watch runs on the thread of `caller`.
     fn start(caller: &Caller, options: Options) -> Result<Self> {
-        let (stop, watched) = (Arc::default(), Arc::default());
-        let (writers, watcher) = caller.run(async |client| {
+        let watched = Arc::default();
+        let watcher = caller.run(async |client| {
             let watch = client.watch_prefix("traffic/").await?;
-            let watcher = tokio::spawn(collect(watch, Arc::clone(&watched)));
-            let mut writers = Vec::new();
-            // Each member serves a writer until it stops; the client then moves to another member.
-            for first in 0..options.endpoints.len() {
-                let mut options = options.clone().request_timeout(wait::TIMEOUT);
-                options.silence_timeout = wait::TIMEOUT;
-                options.endpoints.rotate_left(first);
-                writers.push(tokio::spawn(write(Client::lazy(options)?, first, Arc::clone(&stop))));
-            }
-            anyhow::Ok((writers, watcher))
+            anyhow::Ok(tokio::spawn(collect(watch, Arc::clone(&watched))))
         })?;
-        let shape = Shape { prefix: "traffic/load/".into(), writers: 4, value_bytes: VALUE_BYTES };
-        Ok(Self { load: Load::with(options, shape)?, writers, stop, watcher, watched })
+        let shape = |name: &str, writers| Shape {
+            prefix: format!("traffic/{name}/"),
+            writers,
+            value_bytes: VALUE_BYTES,
+        };
+        // Each member serves a writer until it stops; the client then moves to another member.
+        let patient = (0..options.endpoints.len()).map(|first| {
+            let mut options = options.clone().request_timeout(wait::TIMEOUT);
+            options.silence_timeout = wait::TIMEOUT;
+            options.endpoints.rotate_left(first);
+            Load::of(options, shape(&first.to_string(), 1), Habits::PUTS)
+        });
+        let patient = patient.collect::<Result<_>>()?;
+        Ok(Self { load: Load::with(options, shape("load", 4))?, patient, watcher, watched })
     }
 
     fn wait_for_writes(&self) -> Result<()> {
@@ -542,10 +581,9 @@ impl Traffic {
 
     /// Checks that no request failed, that no acknowledged write is lost, and that the watch saw each write once.
     fn stop_and_check(self, caller: &Caller, endpoint: &str) -> Result<()> {
-        self.stop.store(true, Ordering::Relaxed);
         let mut ledger = self.load.stop()?;
-        for writer in self.writers {
-            ledger.merge(caller.run(|_| writer)??);
+        for writer in self.patient {
+            ledger.merge(writer.stop_without_failures()?);
         }
         let (mut kvs, revision) = caller.all(endpoint, "traffic/")?;
         ledger.ensure_kept(&kvs)?;
@@ -566,17 +604,6 @@ impl Traffic {
         ensure!(*events == kvs, "{} events differ from {} writes", events.len(), kvs.len());
         Ok(())
     }
-}
-
-async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>) -> Result<Ledger> {
-    let mut ledger = Ledger::new(VALUE_BYTES);
-    for number in (0_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-        let key = format!("traffic/{writer}/{number}");
-        let put = client.put(key.clone(), Ledger::value_of(&key, VALUE_BYTES)).await;
-        let header = put.with_context(|| format!("the put of {key} failed"))?.header;
-        ledger.note(key, Fate::Acknowledged(header.context("a response has a header")?.revision));
-    }
-    Ok(ledger)
 }
 
 /// Returns only if the watch ends, which is an error.

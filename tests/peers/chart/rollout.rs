@@ -11,7 +11,7 @@ use kvd_kit::{programs, running, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// The last release, whose chart has no guards.
+/// A release whose chart has no guards.
 const RELEASED: &str = "a91b04f";
 
 const CONTROLLER: &str = "system:serviceaccount:kube-system:statefulset-controller";

@@ -1,4 +1,4 @@
-//! Writers that continue through all faults, and also read.
+//! The clients of all tests that write through faults, and the outcome of each of their calls.
 //!
 //! The ledger has the outcome of each write. A write's revision must be above every revision acknowledged before it
 //! began, and a linearizable read must see everything acknowledged before it began. No key is written twice.
@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
+use kvd_client::proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use kvd_client::{Client, Error, Options};
 use kvd_kit::wait::TIMEOUT;
 use tokio::runtime::Builder;
@@ -18,9 +19,7 @@ use super::ledger::{Fate, Ledger};
 
 /// Timeout of a write, so that the writers end soon.
 const ONE_WRITE: Duration = Duration::from_secs(3);
-/// Writes of a writer between two reads.
-const WRITES_PER_READ: u64 = 8;
-/// Pause after a refusal, because the cluster needs the processor to recover.
+/// Pause after a failure, because the cluster needs the processor to recover.
 const BACKOFF: Duration = Duration::from_millis(20);
 
 /// The size of a load.
@@ -34,7 +33,66 @@ pub struct Shape {
     pub value_bytes: usize,
 }
 
-/// A load that runs until it is stopped.
+/// What each client does.
+#[derive(Clone, Copy, Debug)]
+pub struct Habits {
+    /// Its calls, again and again in this order.
+    pub kinds: &'static [Kind],
+    /// Time between two calls.
+    pub pause: Duration,
+    /// Whether each call has a new connection, like a command line tool.
+    pub reconnects: bool,
+}
+
+impl Habits {
+    /// One put after the other.
+    pub const PUTS: Self = Self { kinds: &[Kind::Put], pause: Duration::ZERO, reconnects: false };
+
+    /// The same with a read now and then.
+    const MOSTLY_PUTS: Self = {
+        use Kind::{Put, Read};
+        Self { kinds: &[Put, Put, Put, Put, Put, Put, Put, Put, Read], ..Self::PUTS }
+    };
+}
+
+/// The kind of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A linearizable read of the client's last acknowledged key.
+    Read,
+    /// A serializable read.
+    Look,
+    /// A put.
+    Put,
+    /// A put with a request id.
+    Once,
+}
+
+/// How a call ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The member with this id answered.
+    Success(u64),
+    /// With this error, after which the call may have had its effect.
+    Unknown(String),
+    /// With this error, and without an effect.
+    Failure(String),
+}
+
+/// One call.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// The number of its client.
+    pub client: usize,
+    /// What it asked for.
+    pub kind: Kind,
+    /// When it was sent.
+    pub begun: Instant,
+    /// When and how it ended, if it has.
+    pub ended: Option<(Instant, End)>,
+}
+
+/// A load that runs until it is stopped or dropped.
 pub struct Load {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<anyhow::Result<()>>>,
@@ -42,6 +100,7 @@ pub struct Load {
 
 struct Shared {
     shape: Shape,
+    habits: Habits,
     stop: AtomicBool,
     /// Highest revision acknowledged.
     floor: AtomicI64,
@@ -50,9 +109,12 @@ struct Shared {
     acknowledged: Condvar,
 }
 
+#[derive(Default)]
 struct Progress {
     ledger: Ledger,
-    acknowledged: u64,
+    calls: Vec<Call>,
+    /// When each write was acknowledged.
+    acknowledged: Vec<Instant>,
     wrong: Vec<String>,
 }
 
@@ -62,54 +124,95 @@ impl Load {
         Self::with(Options::new(endpoints.to_vec()), shape)
     }
 
-    /// The same for a client with these options.
-    pub fn with(options: Options, shape: Shape) -> anyhow::Result<Self> {
-        let ledger = Ledger::new(shape.value_bytes);
+    /// The same for a client with these options, apart from its timeouts.
+    pub fn with(mut options: Options, shape: Shape) -> anyhow::Result<Self> {
+        options.request_timeout = ONE_WRITE;
+        // The test judges the members, not how soon a client leaves a slow one.
+        options.silence_timeout = ONE_WRITE;
+        options.connect_timeout = Duration::from_millis(500);
+        Self::of(options, shape, Habits::MOSTLY_PUTS)
+    }
+
+    /// Starts clients with exactly these options and habits, in the network namespace of the calling thread.
+    pub fn of(options: Options, shape: Shape, habits: Habits) -> anyhow::Result<Self> {
+        let progress = Progress { ledger: Ledger::new(shape.value_bytes), ..Progress::default() };
         let shared = Arc::new(Shared {
             shape,
+            habits,
             stop: AtomicBool::new(false),
             floor: AtomicI64::new(0),
             next: AtomicU64::new(0),
-            progress: Mutex::new(Progress { ledger, acknowledged: 0, wrong: Vec::new() }),
+            progress: Mutex::new(progress),
             acknowledged: Condvar::new(),
         });
         let of_thread = Arc::clone(&shared);
-        let thread = std::thread::spawn(move || write_all(&of_thread, options));
+        let thread = std::thread::Builder::new().spawn(move || run_all(&of_thread, &options))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
     /// Waits until this many more writes are acknowledged.
     pub fn wait_acknowledged(&self, more: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        let mut progress = self.shared.lock();
-        let goal = progress.acknowledged + more;
-        while progress.acknowledged < goal {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                bail!("{} of {goal} writes acknowledged, then no more", progress.acknowledged);
-            }
-            let woken = self.shared.acknowledged.wait_timeout(progress, left);
-            progress = woken.unwrap_or_else(PoisonError::into_inner).0;
+        let goal = self.acknowledged() + more;
+        let is_short = |it: &mut Progress| (it.acknowledged.len() as u64) < goal;
+        let waited =
+            self.shared.acknowledged.wait_timeout_while(self.shared.lock(), TIMEOUT, is_short);
+        let (mut progress, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if is_short(&mut progress) {
+            bail!("{} of {goal} writes acknowledged, then no more", progress.acknowledged.len());
         }
         Ok(())
     }
 
     /// How many writes were acknowledged up to now.
     pub fn acknowledged(&self) -> u64 {
-        self.shared.lock().acknowledged
+        self.shared.lock().acknowledged.len() as u64
+    }
+
+    /// The longest time between two acknowledged writes since then, or since the last one.
+    pub fn gap(&self, since: Instant) -> Duration {
+        let times = &self.shared.lock().acknowledged;
+        let (earlier, later) = times.split_at(times.partition_point(|at| *at < since));
+        let first = earlier.last().copied().unwrap_or(since);
+        let ends = later.iter().copied().chain([Instant::now()]);
+        ends.scan(first, |last, at| Some(at - std::mem::replace(last, at)))
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// All calls that were in flight at any time since then.
+    pub fn calls(&self, since: Instant) -> Vec<Call> {
+        let is_late = |call: &&Call| call.ended.as_ref().is_none_or(|(ended, _)| *ended >= since);
+        self.shared.lock().calls.iter().filter(is_late).cloned().collect()
     }
 
     /// Stops and returns the outcomes of the writes; fails if an answer was wrong.
     pub fn stop(mut self) -> anyhow::Result<Ledger> {
+        self.join()?;
+        Ok(std::mem::take(&mut self.shared.lock().ledger))
+    }
+
+    /// The same, but it also fails if any call did.
+    pub fn stop_without_failures(mut self) -> anyhow::Result<Ledger> {
+        self.join()?;
+        let mut progress = self.shared.lock();
+        let has_failed = |call: &&Call| !matches!(call.ended, Some((_, End::Success(_))));
+        let failed: Vec<&Call> = progress.calls.iter().filter(has_failed).collect();
+        if !failed.is_empty() {
+            bail!("{} of {} calls failed: {failed:#?}", failed.len(), progress.calls.len());
+        }
+        Ok(std::mem::take(&mut progress.ledger))
+    }
+
+    fn join(&mut self) -> anyhow::Result<()> {
         self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             thread.join().map_err(|_| anyhow!("the load panicked"))??;
         }
-        let mut progress = self.shared.lock();
-        if !progress.wrong.is_empty() {
-            bail!("wrong answers: {:#?}", progress.wrong);
+        let wrong = &self.shared.lock().wrong;
+        if !wrong.is_empty() {
+            bail!("wrong answers: {wrong:#?}");
         }
-        Ok(std::mem::take(&mut progress.ledger))
+        Ok(())
     }
 }
 
@@ -119,87 +222,116 @@ impl Drop for Load {
     }
 }
 
+/// Runs all clients on this thread.
+fn run_all(shared: &Arc<Shared>, options: &Options) -> anyhow::Result<()> {
+    Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let clients =
+            (0..shared.shape.writers).map(|it| run(Arc::clone(shared), options.clone(), it));
+        clients.collect::<JoinSet<_>>().join_all().await.into_iter().collect()
+    })
+}
+
+async fn run(shared: Arc<Shared>, options: Options, number: usize) -> anyhow::Result<()> {
+    let Habits { kinds, pause, reconnects } = shared.habits;
+    let mut client = Client::lazy(options.clone())?;
+    // The session is opened at the beginning, while all members run; otherwise such a call could end as unknown.
+    let with_ids = match kinds.contains(&Kind::Once) {
+        true => client.exactly_once().await?,
+        false => client.clone(),
+    };
+    let mut last_key = None;
+    for kind in kinds.iter().copied().cycle().take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
+        if reconnects {
+            client = Client::lazy(options.clone())?;
+        }
+        let call = Call { client: number, kind, begun: Instant::now(), ended: None };
+        let at = shared.begin(call);
+        let answer = match kind {
+            Kind::Put => shared.put(&client, &mut last_key).await,
+            Kind::Once => shared.put(&with_ids, &mut last_key).await,
+            Kind::Read | Kind::Look => shared.read(&client, last_key.as_deref(), kind).await,
+        };
+        let pause = if answer.is_ok() { pause } else { pause.max(BACKOFF) };
+        let end = match answer {
+            Ok(header) => End::Success(header.member_id),
+            Err(error) if error.outcome_is_unknown() => End::Unknown(error.to_string()),
+            Err(error) => End::Failure(error.to_string()),
+        };
+        shared.lock().calls[at].ended = Some((Instant::now(), end));
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+    }
+    Ok(())
+}
+
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, key: String, fate: Fate, floor: i64) {
-        let mut progress = self.lock();
-        if let Fate::Acknowledged(revision) = fate {
-            if revision <= floor {
-                progress.wrong.push(format!("{key} at {revision}, begun when {floor} was told"));
-            }
-            self.floor.fetch_max(revision, Ordering::Relaxed);
-            progress.acknowledged += 1;
-        }
-        progress.ledger.note(key, fate);
-        drop(progress);
-        self.acknowledged.notify_all();
+    /// Notes a call; returns its position.
+    fn begin(&self, call: Call) -> usize {
+        let calls = &mut self.lock().calls;
+        calls.push(call);
+        calls.len() - 1
     }
-}
 
-/// Runs all writers on this thread.
-fn write_all(shared: &Arc<Shared>, mut options: Options) -> anyhow::Result<()> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        options.request_timeout = ONE_WRITE;
-        // The test judges the members, not how soon a client leaves a slow one.
-        options.silence_timeout = ONE_WRITE;
-        options.connect_timeout = Duration::from_millis(500);
-        let mut writers = JoinSet::new();
-        for _ in 0..shared.shape.writers {
-            let client = Client::lazy(options.clone())?;
-            writers.spawn(write(Arc::clone(shared), client));
-        }
-        while let Some(ended) = writers.join_next().await {
-            ended?;
-        }
-        Ok(())
-    })
-}
-
-async fn write(shared: Arc<Shared>, client: Client) {
-    let mut written = 0;
-    while !shared.stop.load(Ordering::Relaxed) {
-        let number = shared.next.fetch_add(1, Ordering::Relaxed);
-        let key = format!("{}{number:08}", shared.shape.prefix);
-        let value = Ledger::value_of(&key, shared.shape.value_bytes);
-        let floor = shared.floor.load(Ordering::Relaxed);
-        let fate = match client.put(key.clone(), value).await {
-            Ok(reply) => Fate::Acknowledged(reply.header.unwrap_or_default().revision),
-            // A failed test prints this.
+    /// Puts a new key, which becomes `last_key` if it is acknowledged.
+    async fn put(
+        &self,
+        client: &Client,
+        last_key: &mut Option<String>,
+    ) -> Result<ResponseHeader, Error> {
+        let key = format!("{}{:08}", self.shape.prefix, self.next.fetch_add(1, Ordering::Relaxed));
+        let value = Ledger::value_of(&key, self.shape.value_bytes);
+        let floor = self.floor.load(Ordering::Relaxed);
+        let answer = client.put(key.clone(), value).await.map(|it| it.header.unwrap_or_default());
+        let mut progress = self.lock();
+        let fate = match &answer {
+            Ok(ResponseHeader { revision, .. }) => {
+                if *revision <= floor {
+                    progress
+                        .wrong
+                        .push(format!("{key} at {revision}, begun when {floor} was told"));
+                }
+                self.floor.fetch_max(*revision, Ordering::Relaxed);
+                progress.acknowledged.push(Instant::now());
+                *last_key = Some(key.clone());
+                Fate::Acknowledged(*revision)
+            }
             Err(error) => {
+                // A failed test prints this.
                 eprintln!("{key}: {error}");
-                if matches!(error, Error::Unknown { .. }) { Fate::Unknown } else { Fate::Refused }
+                if error.outcome_is_unknown() { Fate::Unknown } else { Fate::Refused }
             }
         };
-        shared.note(key.clone(), fate, floor);
-        if !matches!(fate, Fate::Acknowledged(_)) {
-            tokio::time::sleep(BACKOFF).await;
-            continue;
-        }
-        written += 1;
-        if written % WRITES_PER_READ == 0 {
-            read(&shared, &client, &key).await;
-        }
+        progress.ledger.note(key, fate);
+        self.acknowledged.notify_all();
+        answer
     }
-}
 
-/// Reads a key that was just acknowledged, from any member.
-async fn read(shared: &Shared, client: &Client, key: &str) {
-    let floor = shared.floor.load(Ordering::Relaxed);
-    let request = kvd_client::proto::etcdserverpb::RangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
-    let Ok(reply) = client.range(request).await else { return };
-    let revision = reply.header.unwrap_or_default().revision;
-    if reply.kvs.is_empty() || revision < floor {
-        let wrong = format!(
-            "a read of {key} at revision {revision} found {} keys when {floor} had been told",
-            reply.kvs.len()
-        );
-        shared.lock().wrong.push(wrong);
+    /// Reads a key that was acknowledged, if there is one, from any member.
+    async fn read(
+        &self,
+        client: &Client,
+        written: Option<&str>,
+        kind: Kind,
+    ) -> Result<ResponseHeader, Error> {
+        let (floor, key) =
+            (self.floor.load(Ordering::Relaxed), written.unwrap_or(&self.shape.prefix));
+        let serializable = kind == Kind::Look;
+        let request =
+            RangeRequest { key: key.to_owned().into(), serializable, ..Default::default() };
+        let reply = client.range(request).await?;
+        let (header, found) = (reply.header.unwrap_or_default(), reply.kvs.len());
+        let revision = header.revision;
+        if !serializable && (written.is_some() && found == 0 || revision < floor) {
+            let wrong = format!(
+                "a read of {key} at revision {revision} found {found} keys when {floor} had been told"
+            );
+            self.lock().wrong.push(wrong);
+        }
+        Ok(header)
     }
 }
