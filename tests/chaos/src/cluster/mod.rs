@@ -253,10 +253,15 @@ impl Cluster {
     }
 }
 
+/// Whether a program in Go or Rust reports a panic in this line of its log.
+pub(crate) fn is_panic(line: &str) -> bool {
+    line.starts_with("panic") || line.contains("panicked at")
+}
+
 /// Why a process ended, as far as its log tells.
 pub(crate) fn last_words(member: &Member) -> String {
     let lines = member.log();
-    let panic = lines.iter().find(|line| line.starts_with("panic") || line.contains("panicked at"));
+    let panic = lines.iter().find(|line| is_panic(line));
     panic.or(lines.last()).map_or("it logged nothing", |line| line).chars().take(400).collect()
 }
 

@@ -17,7 +17,7 @@ use kvd_kit::programs;
 
 use super::strike::Strike;
 use super::{DAMAGED, Nemesis};
-use crate::cluster::{RECOVERY_TIME, flags, last_words};
+use crate::cluster::{RECOVERY_TIME, flags, is_panic, last_words};
 use crate::fault::Fault;
 use crate::workload::Session;
 
@@ -149,8 +149,7 @@ impl Nemesis<'_> {
     /// Why a process has ended. A panic is no reason that an operator can act on.
     fn reason_of(&self, process: &Member) -> Result<String> {
         let (name, lines) = (process.name(), process.log());
-        let has_panicked =
-            lines.iter().any(|line| line.starts_with("panic") || line.contains("panicked at"));
+        let has_panicked = lines.iter().any(|line| is_panic(line));
         ensure!(!has_panicked, "{name} crashed: {}", last_words(process));
         let reason = lines.iter().rev().find_map(|line| {
             let event: serde_json::Value = serde_json::from_str(line).ok()?;
