@@ -53,7 +53,7 @@ fn two_broken_states_of_three_heal_without_a_leader() -> anyhow::Result<()> {
 /// vote for it nor accept its vote. Otherwise it could form a majority that lacks acknowledged writes.
 #[test]
 fn a_member_without_its_disk_makes_no_majority() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Program::kvd()?, 3, &["--log-level=debug".to_owned()])?;
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
     caller.put("k", "acknowledged")?;
@@ -63,8 +63,8 @@ fn a_member_without_its_disk_makes_no_majority() -> anyhow::Result<()> {
     }
     fs::remove_dir_all(cluster.members()[1].data_dir())?;
     cluster.member(1).spawn()?;
-    // Its questions to the peers had no answer, and it campaigns as a founder. This is only logged at debug level.
-    cluster.members()[1].wait_log("requesting pre-vote")?;
+    // Its questions to the peers had no answer, so it takes itself for a founder.
+    cluster.members()[1].wait_log("waits for a quorum of its founding members")?;
     cluster.member(2).spawn()?;
     let other = Caller::new(&endpoints[2..])?;
     wait::ok("m2 answers", || other.status(&endpoints[2]))

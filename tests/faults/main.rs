@@ -11,6 +11,7 @@ mod console;
 mod diverged;
 mod fatal;
 mod hazards;
+mod idle;
 mod join;
 mod leadership;
 mod leases;

@@ -118,7 +118,11 @@ impl Site {
             identity: Some(Identity::files(certificate, key)),
             ..ClientSettings::default()
         })?;
-        let dialer = Dialer::new(Arc::new(Tcp::default()), Some(Arc::new(connector)));
+        let dialer = Dialer::new(
+            Arc::new(Tcp::default()),
+            Some(Arc::new(connector)),
+            kvd_member::Timing::new(100, 1000),
+        );
         let header = caller.status(&self.places[0].client_url())?.header.context("a header")?;
         let asked = [(String::new(), vec![self.places[0].peer_url()])].into();
         Ok(caller.run(|_| members_now(&dialer, &asked, ClusterId(header.cluster_id))).is_some())

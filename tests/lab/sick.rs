@@ -62,12 +62,13 @@ fn a_frozen_disk_fails_no_write_of_the_other_members() -> Result<()> {
                     Ok(!is_ready()? || begun.elapsed() > LASTS)
                 })?;
                 ready.add(begun.elapsed());
-                wait::let_pass(LASTS.saturating_sub(begun.elapsed()));
+                // It waits for as long as a hiccup may last.
                 let refusal = caller.raw_put(&endpoints[sick], "k", Vec::new());
                 ensure!(
                     refusal.as_ref().is_err_and(|it| it.code() == Code::Unavailable),
                     "{refusal:?}"
                 );
+                ensure!(begun.elapsed() > LASTS, "it gave up after {:?}", begun.elapsed());
                 frozen.thaw()?;
                 wait::until("the member is ready again", is_ready)
             })?;

@@ -1,6 +1,8 @@
-//! A member whose disk is frozen, with its log files on that disk: it fails fast if the others can serve, and otherwise
-//! lets its clients wait.
+//! A member whose disk is frozen, with its log files on that disk: it sheds its clients if the others can serve, and
+//! otherwise lets them wait.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -26,7 +28,7 @@ fn is_ready(url: &str) -> anyhow::Result<bool> {
 }
 
 #[test]
-fn an_idle_follower_with_a_frozen_disk_fails_fast_and_returns() -> anyhow::Result<()> {
+fn a_follower_with_a_frozen_disk_sheds_its_clients_and_returns() -> anyhow::Result<()> {
     in_private_mounts(&["mkfs.ext4"], || {
         let (disk, memory) = (LoopDisk::new(Kind::Ext4, DISK_BYTES)?, memory_folder()?);
         let places =
@@ -49,7 +51,10 @@ fn an_idle_follower_with_a_frozen_disk_fails_fast_and_returns() -> anyhow::Resul
         })?;
 
         let frozen = disk.freeze()?;
-        let begun = Instant::now();
+        let (begun, mut idle) =
+            (Instant::now(), TcpStream::connect(url.trim_start_matches("http://"))?);
+        idle.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+        all.raw_put(&cluster.endpoints()[1], "other", Vec::new())?;
         wait::until("the member is not ready", || Ok(!is_ready(url)?))?;
         ensure!(begun.elapsed() < Duration::from_secs(1), "after {:?}", begun.elapsed());
         for path in ["/readyz", "/health", "/role/voter"] {
@@ -59,6 +64,8 @@ fn an_idle_follower_with_a_frozen_disk_fails_fast_and_returns() -> anyhow::Resul
         ensure!(ask(url, "GET", "/livez", "")?.status == 200, "a restart would not help");
         ensure!(metric(url, "kvd_sick")? == Some(1));
         ensure!(all.status(url)?.errors.concat().contains(CAUSE));
+        idle.set_read_timeout(Some(TIMEOUT))?;
+        idle.read_to_end(&mut Vec::new()).context("its clients keep their connections")?;
         let refused = all.raw_put(url, "refused", Vec::new()).err().context("a write was taken")?;
         ensure!(refused.message() == NOT_SENT, "{refused:?}");
         let refused = all.raw_get(url, "k", false).err().context("a read was taken")?;
@@ -93,18 +100,14 @@ fn clients_wait_if_no_member_is_better() -> anyhow::Result<()> {
             let (url, caller) = (&endpoints[0], Caller::new(&endpoints)?);
             let frozen = disk.freeze()?;
             std::thread::scope(|scope| {
-                // Longer than a member needs to fall sick.
-                wait::let_pass(Duration::from_millis(1200));
                 let put = scope.spawn(|| caller.raw_put(url, "k", Vec::new()));
-                let is_ready = is_ready(url);
-                wait::let_pass(Duration::from_millis(300));
+                // Longer than a member needs to fall sick.
+                wait::let_pass(Duration::from_millis(4500));
                 frozen.thaw()?;
-                put.join().ok().context("the put panicked")??;
-                ensure!(members > 1 || is_ready?, "the only member is not ready");
-                Ok(())
+                anyhow::Ok(put.join().ok().context("the put panicked")??)
             })?;
             let sick =
-                cluster.members().iter().flat_map(|it| it.log()).find(|it| it.contains(CAUSE));
+                cluster.members().iter().flat_map(|it| it.log()).find(|it| it.contains("is sick"));
             ensure!(sick.is_none(), "{sick:?}");
         }
         Ok(())

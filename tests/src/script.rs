@@ -104,7 +104,10 @@ use self::request::Arguments;
 use self::watch::Stream;
 
 /// Warnings that kvd's log may have during a script.
-const HARMLESS: [&str; 1] = [
+const HARMLESS: [&str; 3] = [
+    // Scripts fill the quota, and raise alarms.
+    "more than 80 % of the quota is used",
+    "\"msg\":\"alarm\"",
     // Scripts add members that are never started.
     "this member does not respond",
 ];

@@ -9,7 +9,6 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
         "server/core",
         &["bytes", "crc32c", "rpds", "sha1", "thin-vec", "thiserror", "xxhash-rust", "zstd-safe"],
     ),
-    ("server/histogram", &[]),
     (
         "server/storage",
         &[

@@ -87,6 +87,20 @@ fn quorum(voters: usize) -> usize {
 }
 
 impl MemberChange {
+    /// Whether the members are as this change leaves them.
+    #[must_use]
+    pub fn is_made(&self, members: &Members) -> bool {
+        let find = |member| members.present.get(member);
+        match self {
+            Self::Add { member, peer_urls, .. } | Self::Update { member, peer_urls } => {
+                find(member).is_some_and(|it| it.peer_urls == *peer_urls)
+            }
+            Self::Remove(member) => members.removed.contains(member),
+            Self::Promote(member) => find(member).is_some_and(|it| !it.is_learner),
+            Self::Seat(member) => find(member).is_some_and(|it| !it.seat_reserved),
+        }
+    }
+
     /// Returns the entry to propose for this change.
     ///
     /// # Errors

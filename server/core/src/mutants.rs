@@ -109,6 +109,8 @@ mutants! {
     StallUnnoticed = "stall-unnoticed",
     /// A member whose disk is stalled refuses requests although no other member can serve them.
     SickWithoutBetter = "sick-without-better",
+    /// A member refuses requests as soon as its disk pauses.
+    HiccupRefused = "hiccup-refused",
 
     // Fair queueing.
 
@@ -181,6 +183,8 @@ mutants! {
     /// A leader renews leases without confirming that it still leads and has applied every committed entry: it renews
     /// leases that another leader ended, and doesn't know leases that another leader granted.
     KeepAliveUnconfirmed = "keep-alive-unconfirmed",
+    /// A new leader does not allow for the renewals that its predecessor granted while the disks stalled.
+    UnloggedForgotten = "unlogged-forgotten",
     /// Leases of an opened or received state get no deadline: they never end while this member leads.
     LeasesNotLoaded = "leases-not-loaded",
 

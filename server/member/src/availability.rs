@@ -1,32 +1,13 @@
 //! Whether this member may serve clients: it is ready and healthy, its state is right, and it still belongs to its cluster.
-//!
-//! A process that was frozen cannot be sure of the last. The other members may have gone on without it: an operator may
-//! have taken it for lost, and made a new cluster from another member with `--force-new-cluster`. So such a member
-//! answers no client until it has asked the others.
-
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use kvd_net::shutdown::Shutdown;
-use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
+use tokio::sync::watch;
 
 use crate::Caller;
 use crate::error::Unavailable;
 use crate::fence::Fence;
 use crate::health::{Condition, Health};
-use crate::limits::{FIRST_STATE_WAIT, LOST_AFTER};
-
-/// If the process did not run for longer than this, it was frozen.
-const STANDSTILL: Duration = Duration::from_secs(1);
-
-const _: () = assert!(
-    STANDSTILL.as_millis() < LOST_AFTER.as_millis(),
-    "--force-new-cluster waits longer for members that do not answer"
-);
-
-/// How often a running process records that it runs.
-pub(crate) const PULSE: Duration = Duration::from_millis(100);
+use crate::presence::Presence;
 
 /// The conditions for serving clients. Tasks change them, and requests check them.
 pub(crate) struct Availability {
@@ -39,20 +20,23 @@ pub(crate) struct Availability {
     founds: bool,
     ready: watch::Sender<bool>,
     removed: Shutdown,
+    /// Changes with the alarms.
+    alarms: watch::Sender<()>,
 }
 
 impl Availability {
     /// The availability of a member that is not ready yet.
-    pub(crate) fn new(fence: Fence, health: Health, founds: bool) -> Self {
+    pub(crate) fn new(fence: Fence, health: Health, presence: Presence, founds: bool) -> Self {
         let ready = watch::Sender::new(false);
         Self {
             fence,
             health,
-            presence: Presence::new(),
+            presence,
             first_state: Shutdown::new(),
             founds,
             ready,
             removed: Shutdown::new(),
+            alarms: watch::Sender::new(()),
         }
     }
 
@@ -64,8 +48,9 @@ impl Availability {
         &self.health
     }
 
-    pub(crate) fn presence(&self) -> &Presence {
-        &self.presence
+    /// Changes when an alarm begins or ends.
+    pub(crate) fn alarms(&self) -> &watch::Sender<()> {
+        &self.alarms
     }
 
     /// Whether this member finished recovery, has the quorum's state, is healthy and is not stopping.
@@ -97,9 +82,9 @@ impl Availability {
         !self.first_state.is_begun() && (!self.founds || has_leader())
     }
 
-    /// Like [`Self::check_first_state`], after a short wait.
+    /// Like [`Self::check_first_state`], after a wait in which a small cluster sends its state.
     pub(crate) async fn await_first_state(&self) -> Result<(), Unavailable> {
-        let begun = tokio::time::timeout(FIRST_STATE_WAIT, self.first_state.begun());
+        let begun = tokio::time::timeout(self.health.timing().unready(), self.first_state.begun());
         Box::pin(begun).await.map_err(|_elapsed| Unavailable::NoStateYet)
     }
 
@@ -132,101 +117,6 @@ impl Availability {
 
     /// Returns once this member is sure that it still belongs to its cluster: at once, unless the process was frozen.
     pub(crate) async fn belongs(&self) -> Result<(), Unavailable> {
-        self.presence.certain().await
-    }
-}
-
-/// Whether a process that ran at these two times, and not between them, was frozen.
-pub(crate) fn is_pause(from: u64, until: u64) -> bool {
-    u128::from(until.saturating_sub(from)) > STANDSTILL.as_millis()
-}
-
-/// Records when this process last ran.
-pub(crate) struct Presence {
-    since: Instant,
-    /// Milliseconds after `since`; `u64::MAX` once the member stops without a doubt.
-    ran_at: AtomicU64,
-    has_ended: AtomicBool,
-    changed: Notify,
-}
-
-impl Presence {
-    fn new() -> Self {
-        Self {
-            since: Instant::now(),
-            ran_at: AtomicU64::new(0),
-            has_ended: AtomicBool::new(false),
-            changed: Notify::new(),
-        }
-    }
-
-    pub(crate) fn now(&self) -> u64 {
-        u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    /// Whether the process has run without a long pause.
-    pub(crate) fn is_certain(&self) -> bool {
-        !is_pause(self.ran_at.load(Ordering::Relaxed), self.now())
-    }
-
-    /// Records that the member belonged to its cluster at this time.
-    pub(crate) fn confirm(&self, at: u64) {
-        self.ran_at.store(at, Ordering::Relaxed);
-        self.changed.notify_waiters();
-    }
-
-    /// The member stops, and no more times are recorded. Its last requests must not take that for a pause. But a doubt
-    /// stays: a member that thaws and learns of its removal stops for that very reason.
-    pub(crate) fn end(&self) {
-        if self.is_certain() {
-            self.ran_at.store(u64::MAX, Ordering::Relaxed);
-        }
-        self.has_ended.store(true, Ordering::Release);
-        self.changed.notify_waiters();
-    }
-
-    /// Returns at once, unless the process was frozen. Then it returns once this member knows that it still belongs to
-    /// its cluster, or stops.
-    async fn certain(&self) -> Result<(), Unavailable> {
-        while !self.is_certain() {
-            let changed = self.changed.notified();
-            if self.has_ended.load(Ordering::Acquire) {
-                return Err(Unavailable::Stopped);
-            }
-            if !self.is_certain() {
-                changed.await;
-            }
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn after_a_standstill_clients_wait() {
-        let presence = Presence::new();
-        assert_eq!(presence.certain().await, Ok(()));
-        tokio::time::advance(STANDSTILL).await;
-        assert_eq!(presence.certain().await, Ok(()));
-        tokio::time::advance(PULSE).await;
-        let waited = tokio::time::timeout(PULSE, presence.certain()).await;
-        assert!(waited.is_err(), "the other members were not asked yet");
-        let confirm = async { presence.confirm(presence.now()) };
-        assert_eq!(tokio::join!(presence.certain(), confirm).0, Ok(()));
-        presence.end();
-        tokio::time::advance(10 * STANDSTILL).await;
-        assert_eq!(presence.certain().await, Ok(()));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_member_that_stops_in_doubt_refuses_waiting_and_later_requests() {
-        let presence = Presence::new();
-        tokio::time::advance(STANDSTILL + PULSE).await;
-        let (waiting, ()) = tokio::join!(presence.certain(), async { presence.end() });
-        assert_eq!(waiting, Err(Unavailable::Stopped));
-        assert_eq!(presence.certain().await, Err(Unavailable::Stopped));
+        self.presence.certain().await.then_some(()).ok_or(Unavailable::Stopped)
     }
 }

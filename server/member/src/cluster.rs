@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use kvd_core::ids::MemberId;
 use kvd_core::view::View;
+use kvd_proto::peer::Report;
 
 use crate::apply::Published;
 use crate::handover::Handovers;
 use crate::peer::pool::Peers;
 use crate::raft::Raft;
+use crate::unlogged::Unlogged;
 
 /// The sources of knowledge about the cluster. It has no state of its own; clones share the sources.
 #[derive(Clone)]
@@ -17,6 +19,7 @@ pub(crate) struct Cluster {
     pub(crate) peers: Peers,
     pub(crate) published: Published,
     pub(crate) handovers: Arc<Handovers>,
+    pub(crate) unlogged: Arc<Unlogged>,
 }
 
 impl Cluster {
@@ -29,7 +32,7 @@ impl Cluster {
         self.published.view()
     }
 
-    /// The leader, if this member heard from it within an election timeout.
+    /// The leader, while this member hears from it.
     pub(crate) fn leader(&self) -> Option<MemberId> {
         self.raft.leader().map(|leadership| leadership.leader)
     }
@@ -42,6 +45,17 @@ impl Cluster {
     /// Whether this member has no vote and is not about to get one.
     pub(crate) fn is_learner(&self) -> bool {
         self.view().members().present.get(&self.own_id()).is_some_and(|own| own.is_learner)
+    }
+
+    /// This member's report for the others.
+    pub(crate) fn report(&self) -> Report {
+        self.unlogged.tell(self.handovers.report())
+    }
+
+    /// Takes the news in another member's report.
+    pub(crate) fn note_report(&self, from: MemberId, report: &Report) {
+        self.handovers.note(from, report);
+        self.unlogged.note(report);
     }
 
     /// A member's name; empty until the member has published it.

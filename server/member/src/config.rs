@@ -22,6 +22,7 @@ use crate::peer::dialer::Dialer;
 use crate::stores::Stores;
 use crate::threads::Threads;
 use crate::threads::log_lane::{Random, SyncDelay};
+use crate::timing::Timing;
 
 /// How a member is configured.
 pub struct MemberConfig {
@@ -85,9 +86,14 @@ pub struct NodeLimits {
 }
 
 impl NodeLimits {
-    /// How long a request may take: 5 s and two election timeouts, etcd's ReqTimeout.
+    /// The limits that follow from the timeout flags.
+    pub(crate) fn timing(&self) -> Timing {
+        Timing::new(self.heartbeat_ms, self.election_ms)
+    }
+
+    /// How long a request may take.
     pub(crate) fn request_timeout(&self) -> Duration {
-        Duration::from_millis(5000 + 2 * self.election_ms)
+        self.timing().request()
     }
 }
 
@@ -110,6 +116,8 @@ pub struct World {
     pub sync_delay: SyncDelay,
     /// How long a simulated disk delays the next step of a checkpoint.
     pub checkpoint_delay: SyncDelay,
+    /// For how long a simulated process is paused from now on.
+    pub pause: SyncDelay,
     /// Bytes of one segment of the log.
     pub segment_bytes: u64,
     /// The notes for the member's next start.

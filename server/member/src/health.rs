@@ -1,13 +1,10 @@
 //! This member's own health: what it knows of its disk and of its links, and whether clients should use another member.
 //!
-//! Any thread may ask, and no call waits for the disk. `health/disk.rs` measures, `health/verdict.rs` decides, and
-//! `tasks/health.rs` connects the two.
+//! Any thread may ask, and no call waits for the disk. `health/disk.rs` measures, and [`crate::verdict`] decides.
 
 pub(crate) mod disk;
-pub(crate) mod verdict;
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use kvd_proto::peer::HealthReport;
 use kvd_storage::space::Level;
@@ -15,26 +12,27 @@ use tokio::sync::watch;
 
 pub use self::disk::DiskHealth;
 use self::disk::DiskWatch;
-use crate::limits::STALL_MIN;
+use crate::presence::Presence;
+use crate::timing::Timing;
 
-/// Why a member cannot do its job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+/// Why a member cannot do its job. A later variant is graver than an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Sickness {
+    /// Its syncs take ten times as long as another voter's.
+    #[error("this member's disk is too slow to keep up with the cluster")]
+    DiskSlow,
+    /// Its disk is full, or nearly so.
+    #[error("this member's disk is full")]
+    DiskFull,
+    /// It cannot call other members, although their calls arrive.
+    #[error("this member cannot reach the leader")]
+    CutOff,
+    /// Other members cannot call it, although its calls arrive.
+    #[error("the other members cannot reach this member")]
+    Unreachable,
     /// A write or a sync does not return.
     #[error("this member's disk is stalled")]
     DiskStalled,
-    /// The disk works, but does not keep up with the cluster's writes.
-    #[error("this member's disk is too slow to keep up with the cluster")]
-    DiskSlow,
-    /// The log accepts no entries.
-    #[error("this member's disk is full")]
-    DiskFull,
-    /// Its own calls arrive, but the other members' calls do not.
-    #[error("the other members cannot reach this member")]
-    Unreachable,
-    /// The other members have a leader, but its calls to that leader do not arrive.
-    #[error("this member cannot reach the leader")]
-    CutOff,
 }
 
 /// Whether clients should use this member.
@@ -43,7 +41,7 @@ pub enum Condition {
     /// They should.
     #[default]
     Healthy,
-    /// Its health checks fail, but requests wait, because the other members cannot serve without it.
+    /// Its health checks fail, but it serves as well as it can.
     Unready(Sickness),
     /// Its health checks fail, and it refuses requests, because the other members can serve them.
     Sick(Sickness),
@@ -74,22 +72,13 @@ pub(crate) struct Health {
 
 struct SharedHealth {
     disk: DiskWatch,
-    stall_limit: Duration,
-    link: Mutex<Option<Sickness>>,
     condition: watch::Sender<Condition>,
 }
 
 impl Health {
-    /// The health of a member with this election timeout. Operators raise that timeout for slow disks, so the limit for
-    /// a stall follows it.
-    pub(crate) fn new(space: watch::Receiver<Level>, election: Duration) -> Self {
-        let inner = SharedHealth {
-            disk: DiskWatch::new(space),
-            stall_limit: STALL_MIN.max(election / 2),
-            link: Mutex::new(None),
-            condition: watch::Sender::default(),
-        };
-        Self { inner: Arc::new(inner) }
+    pub(crate) fn new(space: watch::Receiver<Level>, timing: Timing, presence: Presence) -> Self {
+        let (disk, condition) = (DiskWatch::new(space, timing, presence), watch::Sender::default());
+        Self { inner: Arc::new(SharedHealth { disk, condition }) }
     }
 
     /// The state of the disk at this moment.
@@ -102,23 +91,14 @@ impl Health {
         &self.inner.disk
     }
 
-    /// The wait from which a disk counts as stalled.
-    pub(crate) fn stall_limit(&self) -> Duration {
-        self.inner.stall_limit
+    /// The limits for waits for the disk.
+    pub(crate) fn timing(&self) -> Timing {
+        self.inner.disk.timing
     }
 
     /// This member's health, as other members are told.
     pub(crate) fn report(&self) -> HealthReport {
         HealthReport { sick: self.condition() != Condition::Healthy, ..self.disk().into() }
-    }
-
-    /// Records a fault of the network, or its end. Set one only if the other members serve without this one.
-    pub(crate) fn set_link(&self, fault: Option<Sickness>) {
-        *self.inner.link.lock().unwrap_or_else(PoisonError::into_inner) = fault;
-    }
-
-    pub(crate) fn link(&self) -> Option<Sickness> {
-        *self.inner.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn condition(&self) -> Condition {

@@ -11,8 +11,7 @@ use kvd_proto::peer::{AccountsReply, AccountsRequest, SeenLeader, SurveyReply, S
 use tonic::{Code, Status};
 
 use crate::cluster::Cluster;
-use crate::limits::INQUIRY_TIMEOUT;
-use crate::peer::pool::{CallError, within};
+use crate::peer::pool::CallError;
 
 /// Answers for this member. Its futures run on the runtime of consensus, so they must do their work elsewhere.
 pub trait Respondent: Send + Sync {
@@ -63,7 +62,7 @@ impl Inquiries {
     ) -> Result<AccountsReply, String> {
         let peers = &self.cluster.peers;
         let mut client = peers.client_of(member);
-        within(INQUIRY_TIMEOUT, client.accounts(peers.request(member, request))).await.map_err(why)
+        peers.call(member, client.accounts(peers.request(member, request))).await.map_err(why)
     }
 
     /// Another member's state, or a phrase that says why it is missing.
@@ -71,7 +70,7 @@ impl Inquiries {
         let peers = &self.cluster.peers;
         let (mut client, request) =
             (peers.client_of(member), peers.request(member, SurveyRequest {}));
-        within(INQUIRY_TIMEOUT, client.survey(request)).await.map_err(why)
+        peers.call(member, client.survey(request)).await.map_err(why)
     }
 }
 
@@ -79,7 +78,7 @@ fn why(error: CallError) -> String {
     use std::error::Error as _;
     match error {
         CallError::NotSent(_) => "no connection to its peer port".to_owned(),
-        CallError::Timeout(limit) => format!("no response within {} s", limit.as_secs()),
+        CallError::Timeout(limit) => format!("no response within {:.0} s", limit.as_secs_f64()),
         CallError::Failed(status) if status.code() == Code::Unimplemented => {
             "it runs an earlier release".to_owned()
         }

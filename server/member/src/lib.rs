@@ -9,10 +9,12 @@
 //!   request                      the calls of clients
 //!   leases, watch, inquiry
 //!   quorum                       proposals, read indexes, changes of the membership
-//!   handover                     which member should lead
+//!   handover, unlogged           moves leadership; what a leader must know of its predecessors' renewals
+//!   verdict                      whether this member serves, leads and stands for election
 //!   raft                         consensus
 //!   apply, peer                  the only writer of the state; connections to other members
 //!   budget, fair                 the memory of requests; the order in which they wait
+//!   timing, presence             the limits between members; the pauses of this process
 //! ```
 
 mod agreement;
@@ -38,6 +40,7 @@ mod migration;
 pub mod node;
 pub mod peer;
 pub mod peer_side;
+mod presence;
 mod quorum;
 mod raft;
 pub mod refusals;
@@ -45,8 +48,12 @@ pub mod request;
 pub mod stores;
 mod tasks;
 pub mod threads;
+mod timing;
+mod unlogged;
+mod verdict;
 pub mod watch;
 
 pub use self::caller::{Caller, User};
 pub use self::peer::dialer::Dialer;
 pub use self::raft::{ConsensusError, UnreadableLog};
+pub use self::timing::Timing;

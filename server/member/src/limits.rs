@@ -1,5 +1,5 @@
-//! Limits of the member: queues, entries, checkpoints, leases, watches, timeouts. Each states its unit and what happens
-//! beyond it.
+//! Limits of the member: queues, entries, checkpoints, leases, watches. Each states its unit and what happens beyond it.
+//! `timing.rs` has the time limits between members.
 
 use std::time::Duration;
 
@@ -34,13 +34,6 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 512 << 20;
 /// Bytes per millisecond that even a slow line between members carries: a request may take that much longer.
 pub(crate) const SLOW_LINE_BYTES_PER_MS: u64 = 256;
 
-/// How long it may take to connect to a peer.
-pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The shortest wait for a disk that makes a leader hand over. It is no less than the interval at which an idle member
-/// probes its disk, so that a stall of all disks shows on all members by then.
-pub(crate) const LEADER_STALL_MIN: Duration = Duration::from_millis(250);
-
 /// The usual duration of a sync from which a disk may count as slow; etcd's recommendation. Below it, differences are
 /// noise.
 pub(crate) const SLOW_SYNC_MIN: Duration = Duration::from_millis(10);
@@ -48,64 +41,14 @@ pub(crate) const SLOW_SYNC_MIN: Duration = Duration::from_millis(10);
 /// A disk counts as slow or stalled only if it takes this many times as long as another voter's.
 pub(crate) const SLOWER_FACTOR: u32 = 10;
 
-/// How long a member that gave up leadership because it was sick is the last choice as a leader. The time doubles with
-/// each relapse, up to [`PROBATION_MAX`].
-pub(crate) const PROBATION: Duration = Duration::from_secs(10);
-
-/// The longest probation. A member's relapses are forgotten once its last probation has been over for this long.
-pub(crate) const PROBATION_MAX: Duration = Duration::from_secs(3600);
-
-/// How long a starting member waits for another one to identify itself.
-pub(crate) const GREETING: Duration = Duration::from_millis(1500);
-
 /// Free bytes for a marker or a FORMAT file, with room for the file system's own needs.
 pub(crate) const SMALL_FILE_BYTES: u64 = 1 << 20;
-
-/// Pause of a starting member that has no space for a marker.
-pub(crate) const MARKER_RETRY: Duration = Duration::from_millis(500);
-
-/// Pause of a member that has lost its log, before it asks the others again for a leader or for a newer term.
-pub(crate) const REPAIR_RETRY: Duration = Duration::from_secs(1);
-
-/// How long `--force-new-cluster` looks for members that do not answer before it treats them as lost.
-pub(crate) const LOST_AFTER: Duration = Duration::from_secs(3);
-
-/// The shortest wait for the disk that counts as a stall; half an election timeout if that is longer. Beyond it, a member
-/// refuses requests if the other members can serve them.
-pub(crate) const STALL_MIN: Duration = Duration::from_millis(500);
-
-/// How long the data directory's device may stall unnoticed while the log has its own, and applying does not wait.
-pub(crate) const STATE_STALL_GRACE: Duration = Duration::from_secs(1);
-
-/// Time without a sync after which a member probes its disk. With [`STALL_MIN`], it notices a stall within a second.
-pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Syncs of which the median is a disk's usual time. Older ones are forgotten.
 pub(crate) const SYNC_SAMPLES: usize = 9;
 
 /// Bytes of a frame up to which its sync is such a sample. Larger ones measure the load, not the disk.
 pub(crate) const SYNC_SAMPLE_BYTES_MAX: u64 = 256 << 10;
-
-/// How long the longest wait for the disk is remembered, so that equally slow disks never look different.
-pub(crate) const WAIT_REMEMBERED: Duration = Duration::from_secs(2);
-
-/// How long a sick member must be well before it serves again. Each relapse doubles that.
-pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(1);
-
-/// The longest such time.
-pub(crate) const HEALTHY_AFTER_MAX: Duration = Duration::from_secs(4);
-
-/// A member that falls sick again within this time has a relapse.
-pub(crate) const RELAPSE_WITHIN: Duration = Duration::from_secs(15);
-
-/// How long a call may still wait on a sick member. Beyond that, it ends with the code `Unavailable`.
-pub(crate) const SICK_CALL_GRACE: Duration = Duration::from_millis(250);
-
-/// How long a call waits for a new member's first state, which a small cluster sends in less. Beyond that, it is refused.
-pub(crate) const FIRST_STATE_WAIT: Duration = Duration::from_millis(500);
-
-/// How long a request for the status waits for the size of the state. Beyond that, it gets the last known size.
-pub(crate) const SIZE_WAIT: Duration = Duration::from_millis(200);
 
 /// Entries applied between two published Views: publishing each entry by itself would cost too much.
 pub const APPLY_SLICE_ENTRIES: usize = 64;
@@ -143,9 +86,6 @@ pub const APPLY_GAP_MAX: u64 = 5000;
 /// Bytes of proposals in flight on one member. More wait for their turn: a few thousand of the largest writes would
 /// take gigabytes of memory.
 pub const PROPOSAL_BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
-
-/// How long another member may take to report its accounts or its state.
-pub(crate) const INQUIRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of leaders that a member remembers.
 pub const LEADERS_REMEMBERED: usize = 64;
@@ -215,9 +155,6 @@ pub(crate) const RECLAIM_WORTH_BYTES: u64 = 32 << 20;
 /// compressed by a reader's thread.
 pub(crate) const COMPRESS_AT_ONCE_BYTES_MAX: usize = 64 << 10;
 
-/// Pause after a dictionary could not be added, so that a cluster that refuses writes is not asked for each value.
-pub(crate) const DICTIONARY_RETRY: Duration = Duration::from_secs(1);
-
 /// How often a member checks whether a scrub is due and whether dictionaries are unused.
 pub const COMPRESSION_POLL: Duration = Duration::from_secs(10);
 
@@ -253,10 +190,6 @@ pub(crate) const STATE_SAMPLES_KEPT: usize = 64;
 
 /// How often members compare their samples.
 pub const STATE_COMPARE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a difference may wait for a voter that could decide which member is wrong; after that, no member is trusted
-/// to be right.
-pub(crate) const STATE_UNDECIDED_MAX: Duration = Duration::from_secs(10);
 
 /// Rebuilds of a diverged state in a row. Beyond that the machine is at fault, and an operator must look at it.
 pub(crate) const STATE_REBUILDS_MAX: u32 = 3;
@@ -333,6 +266,11 @@ pub(crate) const TAKEN_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
 /// See [`TAKEN_BYTES_PER_SECOND_MIN`].
 pub(crate) const TAKING_GRACE: Duration = Duration::from_secs(60);
+
+/// The time in which a receiver must take that many bytes, because compaction frees nothing meanwhile.
+pub(crate) fn taking_time(bytes: u64) -> Duration {
+    TAKING_GRACE + Duration::from_secs(bytes / TAKEN_BYTES_PER_SECOND_MIN)
+}
 
 /// Bytes of one piece of a snapshot's stream.
 pub const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;

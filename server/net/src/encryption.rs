@@ -51,7 +51,7 @@ impl Encryption {
     /// Looks at the files until the member stops. New connections then use what has changed.
     pub async fn keep_fresh(self, meters: TlsMeters, shutdown: Shutdown) {
         let mut warned = BTreeMap::new();
-        loop {
+        while self.clients.is_some() || self.peers.is_some() || self.connector.is_some() {
             let looking = self.clone();
             let Ok(refreshed) = tokio::task::spawn_blocking(move || looking.refresh()).await else {
                 return;

@@ -39,8 +39,11 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Opens connections and listens for them.
 pub trait Net: Send + Sync + 'static {
-    /// Connects to `host:port`.
-    fn connect(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<BoxIo>>;
+    /// The addresses of a host name.
+    fn resolve(&self, host: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
+
+    /// Connects to an address.
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<BoxIo>>;
 
     /// Listens on `host:port`.
     fn listen(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Box<dyn Listen>>>;
@@ -78,18 +81,15 @@ pub struct Tcp {
 }
 
 impl Net for Tcp {
-    fn connect(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<BoxIo>> {
+    fn resolve(&self, host: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
+        Box::pin(async move { Ok(lookup_host((host, 0)).await?.map(|it| it.ip()).collect()) })
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<BoxIo>> {
         let source = self.source;
-        Box::pin(async move {
-            let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no such address");
-            for address in lookup_host((host.as_str(), port)).await? {
-                match persist(|| connect_to(address, source)).await {
-                    Ok(stream) => return Ok(Box::new(stream) as BoxIo),
-                    Err(error) => last = error,
-                }
-            }
-            Err(last)
-        })
+        Box::pin(
+            async move { Ok(Box::new(persist(|| connect_to(address, source)).await?) as BoxIo) },
+        )
     }
 
     fn listen(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Box<dyn Listen>>> {
@@ -280,11 +280,9 @@ mod tests {
     #[tokio::test]
     async fn calls_come_from_the_given_address() {
         let listener = listen_at("127.0.0.1:0".parse().unwrap(), false).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let from = |source: &str| {
-            Tcp { source: source.parse().ok(), ..Tcp::default() }
-                .connect("127.0.0.1".to_owned(), port)
-        };
+        let address = listener.local_addr().unwrap();
+        let from =
+            |source: &str| Tcp { source: source.parse().ok(), ..Tcp::default() }.connect(address);
         let _client = from("127.0.0.9").await.unwrap();
         assert_eq!(listener.accept().await.unwrap().1.ip().to_string(), "127.0.0.9");
         let error = from("192.0.2.1").await.err().unwrap().to_string();

@@ -132,7 +132,8 @@ impl Interceptor {
         let admission = tally::during(Step::Admission);
         let entered = self.node.door().enter(needs(method, headers), method.id.name, client).await;
         drop(admission);
-        let mut caller = entered.map_err(status::not_admitted)?;
+        let mut caller =
+            entered.map_err(|error| status::not_admitted(error, method.needs_health()))?;
         caller.trace = span.map(Span::trace);
         caller.deadline = deadline::of(headers);
         if method.right != Right::Nothing && !method.has_many_requests() {

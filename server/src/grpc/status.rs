@@ -47,8 +47,11 @@ pub(crate) fn unavailable(reason: Unavailable) -> Status {
 
 /// The error of a call that did not pass the door. If another member can serve it, it has the text after which etcd's
 /// client for Go, and ours, send even a write again.
-pub(super) fn not_admitted(error: RequestError) -> Status {
+pub(super) fn not_admitted(error: RequestError, may_write: bool) -> Status {
     match error {
+        RequestError::Unavailable(cause @ Unavailable::Diverged) if may_write => {
+            Status::with_metadata(Code::Unavailable, NOT_SENT, with_cause(cause))
+        }
         RequestError::Unavailable(cause @ (Unavailable::Sick(_) | Unavailable::NoStateYet)) => {
             Status::with_metadata(Code::Unavailable, NOT_SENT, with_cause(cause))
         }

@@ -70,7 +70,7 @@ impl Peer for PeerService {
                     }
                 }
             }
-            node.hang_up(caller.member_id);
+            node.hang_up();
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
@@ -167,7 +167,7 @@ impl Peer for PeerService {
         request: Request<peer::Report>,
     ) -> Result<Response<peer::Report>, Status> {
         let caller = self.node.check(request.metadata())?.member_id;
-        self.node.exchange(caller, request.get_ref()).map(Response::new)
+        self.node.exchange(caller, request.into_inner()).map(Response::new)
     }
 
     async fn accounts(

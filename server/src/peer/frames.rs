@@ -33,10 +33,10 @@ pub(super) fn router(node: Arc<PeerSide>) -> Router {
 /// Takes entries and heartbeats from a leader.
 async fn appends(State(node): State<Arc<PeerSide>>, request: Request) -> Response {
     accept(&Arc::clone(&node), request, |metadata, frames| async move {
-        let caller = node.check(&metadata)?.member_id;
+        node.check(&metadata)?;
         let append = |request: AppendRequest| node.append(request);
         let ended = serve(frames, APPENDS_UNDER_WAY_MAX, append).await;
-        node.hang_up(caller);
+        node.hang_up();
         ended
     })
 }
@@ -77,7 +77,7 @@ async fn renewals(State(node): State<Arc<PeerSide>>, request: Request) -> Respon
 /// Exchanges reports with another member.
 async fn reports(State(node): State<Arc<PeerSide>>, request: Request) -> Response {
     accept(&Arc::clone(&node), request, |metadata, frames| async move {
-        let exchange = async |report| node.exchange(node.check(&metadata)?.member_id, &report);
+        let exchange = async |report| node.exchange(node.check(&metadata)?.member_id, report);
         serve(frames, 1, exchange).await
     })
 }

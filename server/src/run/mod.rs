@@ -64,7 +64,7 @@ pub enum Ending {
 /// The caller stops the member with `told_to_stop`. This works until the end, even if the member is about to restart.
 pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     let shutdown = Shutdown::new();
-    let services = runtime::Builder::new_current_thread().enable_all().build()?;
+    let services = new_runtime()?;
     let fatal = FatalSignal::new();
     tell_start(&config);
     let ending = services.block_on(async {
@@ -132,6 +132,11 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     // Other threads serve clients until the process ends, so it must not wait for work on a device that hangs.
     services.shutdown_background();
     ending
+}
+
+/// A runtime with one thread. Its blocking work is rare, so the threads for that end with their work.
+fn new_runtime() -> std::io::Result<runtime::Runtime> {
+    runtime::Builder::new_current_thread().enable_all().thread_keep_alive(Duration::ZERO).build()
 }
 
 /// How the process ends after a fatal error.
@@ -274,13 +279,9 @@ fn start_member(
     std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
         // One thread is a condition of safety: consensus must not run between a replication task's check of its
         // leadership and its read of the commit index. Otherwise a follower could apply a replaced entry.
-        let result = runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(anyhow::Error::from)
-            .and_then(|runtime| {
-                runtime.block_on(member(config, encryption, shared, status, started))
-            });
+        let result = new_runtime().map_err(anyhow::Error::from).and_then(|runtime| {
+            runtime.block_on(member(config, encryption, shared, status, started))
+        });
         if let Err(error) = result {
             failed.raise(format!("{error:#}"));
         }

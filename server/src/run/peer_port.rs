@@ -28,7 +28,7 @@ pub(super) fn members(
     meters: TlsMeters,
 ) -> Arc<Members> {
     let is_encrypted = config.listen_peer_urls.iter().all(Url::is_encrypted);
-    let config = config.clone();
+    let (config, may_change) = (config.clone(), encryption.peers.is_some());
     let check = move || check(&config, &encryption);
     let members = Arc::new(Members::new(check, peer_side, dialer, cluster_id));
     let reported = Arc::clone(&members);
@@ -36,6 +36,9 @@ pub(super) fn members(
         loop {
             let check = reported.refresh();
             meters.checks_peers_by(if is_encrypted { check } else { PeerCheck::Nothing }.name());
+            if !may_change {
+                return;
+            }
             tokio::time::sleep(REPORT).await;
         }
     });

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::Router;
 use kvd_config::{Config, Network, Url};
-use kvd_member::Dialer;
 use kvd_member::node::Node;
 use kvd_member::threads::give_way;
+use kvd_member::{Dialer, Timing};
 use kvd_net::encryption::Encryption;
 use kvd_net::listen::{
     self, Age, ConnectionLimits, ConnectionThreads, Endpoint, Guard, Port, Services,
@@ -69,7 +69,8 @@ pub(super) async fn bind_peers(
 /// Makes the dialer for other members.
 pub(super) fn dialer(config: &Config, encryption: &Encryption) -> Dialer {
     let net = Tcp { source: config.peer_source, ..Tcp::default() };
-    Dialer::new(Arc::new(net), encryption.connector.clone())
+    let timing = Timing::new(config.heartbeat_ms, config.election_ms);
+    Dialer::new(Arc::new(net), encryption.connector.clone(), timing)
 }
 
 /// The number of threads that only serve connections.
@@ -111,7 +112,12 @@ impl Ports {
         let routers = Routers::new(config, node, metrics, shutdown)?;
         let shown = http::metrics_router(Arc::clone(node), Arc::clone(metrics));
         let kept = &config.connections;
+        let dismissing = Arc::clone(node);
         let limits = ConnectionLimits {
+            dismissal: Some(Arc::new(move || {
+                let node = Arc::clone(&dismissing);
+                Box::pin(async move { node.door().dismisses().await })
+            })),
             age: Age { max: kept.age_max, grace: kept.age_grace },
             ..ConnectionLimits::new(
                 kept.concurrent_streams_max,

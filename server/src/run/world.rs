@@ -46,6 +46,9 @@ const LOCK_POLL: Duration = Duration::from_millis(100);
 /// Interval between checks of the free disk space. Health checks must fail within a second of a full disk.
 const SPACE_POLL: Duration = Duration::from_millis(250);
 
+/// Free bytes from which these checks are four times as rare: few disks write as much in a second.
+const AMPLE_BYTES: u64 = 2 << 30;
+
 /// The parts that a member shares with the rest of the process.
 #[derive(Clone)]
 pub(super) struct Shared {
@@ -130,6 +133,7 @@ pub(super) async fn open_world(
         wal,
         sync_delay: Arc::new(|| Duration::ZERO),
         checkpoint_delay: Arc::new(|| Duration::ZERO),
+        pause: Arc::new(|| Duration::ZERO),
         segment_bytes: SEGMENT_BYTES,
         markers,
         stores: Arc::new(stores),
@@ -253,7 +257,8 @@ fn watch_space(
                 folders.tell(&polled);
                 levels.send_replace(level);
             }
-            tokio::time::sleep(SPACE_POLL).await;
+            tokio::time::sleep(SPACE_POLL * if polled.free_bytes() < AMPLE_BYTES { 1 } else { 4 })
+                .await;
         }
     });
     Ok((space, receiver))

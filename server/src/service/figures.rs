@@ -25,6 +25,9 @@ pub(crate) fn text(node: &Node, metrics: &Metrics, status: &Status) -> Result<St
     set_node(metrics.figures(), status);
     let differ = status.state_differs.iter().map(|(id, odd)| (id.to_string(), *odd));
     metrics.members().set_state_differs(differ);
+    metrics
+        .members()
+        .set_reachable(node.reachable().into_iter().map(|(id, it)| (id.to_string(), it)));
     let seen = node.members().progress_seen_here().unwrap_or_default();
     metrics.members().set_followers(followers(&seen));
     metrics.quotas().set(node.writer().quotas().into_iter().map(quota_row));

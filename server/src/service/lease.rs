@@ -20,7 +20,6 @@ use tonic::Status;
 
 use super::convert::header;
 use super::kv::Counted;
-use super::leader_loss;
 use super::write::write;
 use crate::credentials::Credentials;
 use crate::grpc::call::{self, Call, decode};
@@ -127,7 +126,7 @@ impl LeaseService {
         let ended = async move {
             let lost = async {
                 match wants_leader {
-                    true => leader_loss::leader_lost(&node).await,
+                    true => node.door().leader_lost().await,
                     false => std::future::pending().await,
                 }
             };

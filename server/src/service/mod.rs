@@ -13,7 +13,6 @@ pub(crate) mod figures;
 mod health;
 mod insight;
 mod kv;
-mod leader_loss;
 mod lease;
 mod lock;
 mod maintenance;

@@ -25,7 +25,6 @@ use tokio::task::AbortHandle;
 use tonic::{Code, Status};
 
 use super::convert::watch as convert;
-use super::leader_loss::leader_lost;
 use super::watch_account::{Requested, WatchAccount};
 use crate::credentials::Credentials;
 use crate::grpc::call::{self, Call, decode, respond};
@@ -104,7 +103,7 @@ impl Client {
     async fn drive(self, requests: Requests) {
         let leader_lost = async {
             if self.wants_leader {
-                leader_lost(&self.node).await;
+                self.node.door().leader_lost().await;
             } else {
                 std::future::pending().await
             }

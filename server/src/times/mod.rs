@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use kvd_core::ids::Revision;
 use kvd_member::node::Node;
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::members::RevisionAtReply;
@@ -76,11 +77,15 @@ impl Times {
             let (times, path, revision) = (Arc::clone(&self), path.clone(), node.revision().0);
             // On another thread, because the disk may be slow.
             let noted = tokio::task::spawn_blocking(move || times.look(&path, revision, was_away));
-            if let Ok(Err(error)) = noted.await {
-                tracing::debug!(%error, "the time of a revision was not written down");
-            }
+            let error = noted.await.ok().and_then(Result::err);
             was_away = false;
             tokio::time::sleep(LOOK).await;
+            match error {
+                Some(error) => {
+                    tracing::debug!(%error, "the time of a revision was not written down")
+                }
+                None => node.changed_since(Revision(revision)).await,
+            }
         }
     }
 

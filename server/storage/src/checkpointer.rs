@@ -7,7 +7,7 @@
 //!
 //! [`Checkpointer::step`] never waits; [`Checkpointer::run`] is the body of a thread around it.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
+use std::sync::mpsc::{Receiver, TryRecvError};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -91,19 +91,14 @@ impl Checkpointer {
         }
     }
 
-    /// Steps until no further checkpoint can be handed over, the store has failed, or `wake` was closed.
-    pub fn run(mut self, wake: &Wake) {
+    /// Steps until no checkpoint waits, the store has failed, or `wake` was closed.
+    pub fn run(&mut self, wake: &Wake) {
         while !wake.is_closed() {
             let seen = wake.seen();
             match self.step() {
-                Step::Idle => match self.inbox.recv_timeout(LOOK_AGAIN) {
-                    Ok(checkpoint) => self.pending = Some(checkpoint),
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => return,
-                },
                 Step::WaitsForLog | Step::WaitsForSpace => wake.wait(seen, LOOK_AGAIN),
                 Step::Committed => {}
-                Step::Stopped => return,
+                Step::Idle | Step::Stopped => return,
             }
         }
     }
@@ -309,23 +304,22 @@ mod tests {
     }
 
     #[test]
-    fn the_thread_wakes_and_ends() {
-        let Scene { store, durable, send, reports, checkpointer, .. } = scene();
-        let wake = Arc::new(Wake::new());
-        let thread = thread::spawn({
-            let wake = Arc::clone(&wake);
-            move || checkpointer.run(&wake)
-        });
+    fn a_run_wakes_and_ends() {
+        let Scene { store, durable, send, reports, mut checkpointer, .. } = scene();
+        let wake = Wake::new();
         send.send(draft(1)).unwrap();
-        *durable.lock().unwrap() = log_id(2, 200);
-        wake.wake();
+        thread::scope(|scope| {
+            scope.spawn(|| checkpointer.run(&wake));
+            *durable.lock().unwrap() = log_id(2, 200);
+            wake.wake();
+        });
         assert!(matches!(reports.recv().unwrap(), Report::Durable(_)));
-        send.send(draft(2)).unwrap();
-        assert!(matches!(reports.recv().unwrap(), Report::Durable(_)));
-        // The third checkpoint waits for a log entry that never comes, until the member stops.
+        // The next checkpoint waits for a log entry that never comes, until the member stops.
         send.send(draft(3)).unwrap();
-        wake.close();
-        thread.join().unwrap();
-        assert_eq!(store.commits(), 2);
+        thread::scope(|scope| {
+            scope.spawn(|| checkpointer.run(&wake));
+            wake.close();
+        });
+        assert_eq!(store.commits(), 1);
     }
 }

@@ -32,13 +32,17 @@ const FLAGS: Flags = Flags {
     sample_entries: 64,
     compare_ms: 1_000,
     encrypted: false,
+    look_up_ms: 0,
 };
 
 /// Milliseconds of writes before the sickness; they give the usual latency.
 const QUIET_MS: u64 = 1_500;
 
-/// Milliseconds within which a cured member serves again.
-const RETURN_MS: u64 = 5_000;
+/// The longest stall of a disk that fails no write, in milliseconds.
+const HICCUP_MS: u64 = 3 * FLAGS.election_ms;
+
+/// Milliseconds within which a cured member serves again, and is ready.
+const RETURN_MS: u64 = 4_000;
 
 /// Milliseconds of writes after that, in which leadership must not move back.
 const AFTER_MS: u64 = 2_000;
@@ -65,12 +69,12 @@ struct Drill {
     wait_max_ms: Option<u64>,
     /// Writes that begin so long after the sickness began succeed, and their p99 is at most twice the usual one.
     usual_after_ms: Option<u64>,
-    /// Whether the sick member must fail its health check and its clients' writes within a second.
-    fails_fast: bool,
+    /// Whether the sick member must fail its health check within a second, and its clients' writes after a hiccup.
+    sheds_clients: bool,
 }
 
 /// All drills, with their names.
-fn all() -> [(&'static str, Drill); 14] {
+fn all() -> [(&'static str, Drill); 15] {
     let frozen = Sickness::Stalled(Part::Both);
     let leader = |sickness, wait_max_ms, usual_after_ms: u64| Drill {
         victim: Victim::Leader,
@@ -78,7 +82,7 @@ fn all() -> [(&'static str, Drill); 14] {
         lasts_ms: usual_after_ms + 2_500,
         wait_max_ms,
         usual_after_ms: Some(usual_after_ms),
-        fails_fast: false,
+        sheds_clients: false,
     };
     let follower = |sickness| Drill { victim: Victim::Follower, ..leader(sickness, Some(100), 0) };
     let everyone = |sickness, wait_max_ms| Drill {
@@ -86,19 +90,21 @@ fn all() -> [(&'static str, Drill); 14] {
         usual_after_ms: None,
         ..leader(sickness, Some(wait_max_ms), 3_000)
     };
-    let fast = |drill| Drill { fails_fast: true, ..drill };
+    let sheds =
+        |drill: Drill| Drill { sheds_clients: true, lasts_ms: drill.lasts_ms.max(6_000), ..drill };
     let no_checkpoints = Sickness::Stalled(Part::Checkpoints);
     [
-        ("frozen-leader", fast(Drill { lasts_ms: 20_000, ..leader(frozen, Some(500), 500) })),
+        ("frozen-leader", sheds(Drill { lasts_ms: 20_000, ..leader(frozen, Some(500), 500) })),
         ("leader-without-checkpoints", leader(no_checkpoints, Some(500), 2_000)),
         ("slow-leader", leader(Sickness::Slow(100), Some(500), 5_000)),
-        ("full-leader", fast(leader(Sickness::Full, None, 1_000))),
+        ("full-leader", sheds(leader(Sickness::Full, None, 1_000))),
         ("uncallable-leader", leader(Sickness::Uncallable, None, 2_000)),
         ("deaf-leader", leader(Sickness::Deaf, None, 3_000)),
         ("mute-leader", leader(Sickness::Mute, None, 3_000)),
-        ("frozen-follower", fast(follower(frozen))),
+        ("frozen-follower", sheds(follower(frozen))),
+        ("paused-follower", Drill { lasts_ms: HICCUP_MS, ..follower(frozen) }),
         ("slow-follower", follower(Sickness::Slow(100))),
-        ("full-follower", fast(follower(Sickness::Full))),
+        ("full-follower", sheds(follower(Sickness::Full))),
         ("uncallable-follower", follower(Sickness::Uncallable)),
         ("all-slow", everyone(Sickness::Slow(100), 500)),
         ("all-very-slow", everyone(Sickness::Slow(400), 2_000)),

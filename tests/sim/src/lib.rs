@@ -27,6 +27,7 @@ pub mod convert;
 pub mod drill;
 mod encryption;
 pub mod fault;
+pub mod geography;
 pub mod invariant;
 pub mod log;
 pub mod machine;

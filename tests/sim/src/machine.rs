@@ -58,6 +58,8 @@ pub struct Flags {
     pub compare_ms: u64,
     /// Whether members talk to each other over TLS.
     pub encrypted: bool,
+    /// Milliseconds that resolving a member's name takes.
+    pub look_up_ms: u64,
 }
 
 /// One machine; clones refer to the same.
@@ -90,6 +92,8 @@ struct MachineState {
     log_stalls_until: Duration,
     /// The same for the device of the checkpoints.
     checkpoints_stall_until: Duration,
+    /// Simulated time until which its process is paused.
+    paused_until: Duration,
     /// The disk at the moment of a power cut during a sync, if there was one.
     cut: Arc<Mutex<Option<SimDisk>>>,
     clock: Clock,
@@ -121,7 +125,7 @@ impl MachineState {
 
     /// The additional time of a sync that begins now, on a device that stands still until then.
     fn added_delay(&self, stalls_until: Duration) -> Duration {
-        let stall = stalls_until.saturating_sub(turmoil::sim_elapsed().unwrap_or_default());
+        let stall = stalls_until.saturating_sub(now());
         stall + Duration::from_millis(self.added_ms)
     }
 
@@ -199,6 +203,7 @@ impl Machine {
             added_ms: 0,
             log_stalls_until: Duration::ZERO,
             checkpoints_stall_until: Duration::ZERO,
+            paused_until: Duration::ZERO,
             cut: Arc::default(),
             clock: Clock::default(),
             asked_to_stop: watch::Sender::new(false),
@@ -247,6 +252,11 @@ impl Machine {
     /// Whether its host starts without the member. Such a host refuses connections; a crashed one is silent.
     pub fn set_idle(&self, is_idle: bool) {
         self.state().is_idle = is_idle;
+    }
+
+    /// Lets its process find that it was paused until this time. The caller holds its messages back meanwhile.
+    pub fn pause_until(&self, until: Duration) {
+        self.state().paused_until = until;
     }
 
     /// Why it stopped by itself, if it did and its power was not cut.
@@ -393,6 +403,11 @@ impl Machine {
     fn state(&self) -> MutexGuard<'_, MachineState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The simulated time.
+fn now() -> Duration {
+    turmoil::sim_elapsed().unwrap_or_default()
 }
 
 /// The id of the founder with this number.

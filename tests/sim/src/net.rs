@@ -3,8 +3,9 @@
 mod gate;
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::header::USER_AGENT;
 use hyper_util::rt::TokioIo;
@@ -18,17 +19,32 @@ pub use self::gate::Gate;
 /// Host names of the members; a run uses the first three, or all.
 pub const NAMES: [&str; 5] = ["m1", "m2", "m3", "m4", "m5"];
 
-/// The simulated network. Connections that a listener accepts pass its gate.
+/// The simulated network.
 #[derive(Clone, Debug, Default)]
-pub struct SimNet(pub Gate);
+pub struct SimNet {
+    /// Connections that a listener accepts pass it.
+    pub gate: Gate,
+    /// The time that resolving a name takes.
+    pub look_up: Duration,
+}
 
 impl Net for SimNet {
-    fn connect(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<BoxIo>> {
-        Box::pin(connect(host, port))
+    fn resolve(&self, host: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
+        let takes = self.look_up;
+        Box::pin(async move {
+            if !takes.is_zero() {
+                tokio::time::sleep(takes).await;
+            }
+            Ok(vec![turmoil::lookup(host)])
+        })
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<BoxIo>> {
+        Box::pin(async move { Ok(Box::new(TcpStream::connect(address).await?) as BoxIo) })
     }
 
     fn listen(&self, _host: String, port: u16) -> BoxFuture<'static, io::Result<Box<dyn Listen>>> {
-        let gate = self.0.clone();
+        let gate = self.gate.clone();
         Box::pin(async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
             Ok(Box::new(SimListen(listener, gate)) as Box<dyn Listen>)
@@ -67,7 +83,7 @@ pub fn channel_of(user: &'static str, host: &str, port: u16) -> Channel {
         let connected = connect(host.clone(), port);
         async move { connected.await.map(TokioIo::new) }
     });
-    let second = std::time::Duration::from_secs(1);
+    let second = Duration::from_secs(1);
     // The URI has no real host, because the connector knows the address.
     Endpoint::from_static("http://member")
         .user_agent(user)

@@ -11,15 +11,11 @@ use crate::net::NAMES;
 /// the members must first notice that their connections are dead.
 const LINK_RECOVERY_MS: u64 = 4_500;
 
-/// Milliseconds for which a cured member may still refuse its own clients, so that it does not come and go. It counts
-/// for a quorum at once.
-const RETURN_MS: u64 = 4_000;
-
 /// Milliseconds within which a healthy quorum acknowledges writes: time to notice a fault, an election whose votes split
-/// once, and the pauses of reconnecting members and of the clients.
+/// once, and the pauses of reconnecting members and of the clients. Distant members need round trips for each of these.
 #[must_use]
-pub fn limit_ms(election_ms: u64) -> u64 {
-    3 * election_ms + 1_500
+pub fn limit_ms(election_ms: u64, round_trip_ms: u64) -> u64 {
+    3 * election_ms + 1_500 + 20 * round_trip_ms
 }
 
 /// The faults in force.
@@ -27,8 +23,6 @@ pub fn limit_ms(election_ms: u64) -> u64 {
 pub struct Condition {
     /// For each member, whether it runs as a voter on a disk without a fault.
     pub healthy: Vec<bool>,
-    /// The members that are not healthy because their disk is stalled, slow or full.
-    pub bad_disks: Vec<usize>,
     /// Pairs of members whose link has a fault, in either direction.
     pub impaired: Vec<(usize, usize)>,
     /// Number of faults so far; some are over at once.
@@ -46,7 +40,7 @@ pub struct Progress {
     unhealthy_ms: Vec<u64>,
     /// For each pair of members, the time from which their link works.
     works_from_ms: Vec<Vec<u64>>,
-    /// For each member, until when it need not serve: it was just cured, or cannot reach a leader which a quorum reaches.
+    /// For each member, until when it need not serve: it cannot reach a leader which a quorum reaches.
     excused_ms: Vec<u64>,
     leader: Option<usize>,
     /// Whether leadership has used its one move in this condition.
@@ -142,9 +136,6 @@ impl Progress {
         for member in self.members().filter(|member| !condition.healthy[*member]) {
             self.unhealthy_ms[member] = now_ms;
         }
-        for member in condition.bad_disks.iter().copied() {
-            self.excused_ms[member] = now_ms + RETURN_MS;
-        }
         for (one, other) in condition.impaired.iter().copied() {
             self.works_from_ms[one][other] = now_ms + LINK_RECOVERY_MS;
             self.works_from_ms[other][one] = now_ms + LINK_RECOVERY_MS;
@@ -210,7 +201,7 @@ mod tests {
 
     fn condition(sick: &[usize], impaired: &[(usize, usize)]) -> Condition {
         let healthy = (0..3).map(|member| !sick.contains(&member)).collect();
-        Condition { healthy, bad_disks: sick.to_vec(), impaired: impaired.to_vec(), strikes: 0 }
+        Condition { healthy, impaired: impaired.to_vec(), strikes: 0 }
     }
 
     /// The first member leads throughout; only these members acknowledge writes.

@@ -18,6 +18,7 @@ use crate::client::{
     witness,
 };
 use crate::fault::{self, Kind, Nemesis};
+use crate::geography::Geography;
 use crate::invariant::Invariants;
 use crate::machine::{Flags, Gained, Machine};
 use crate::net::NAMES;
@@ -55,7 +56,7 @@ struct Plan {
     kinds: Vec<Kind>,
     /// A fault that comes before all others, and lasts so long that the cluster must serve in spite of it.
     lasting: Option<Kind>,
-    latency_max: Duration,
+    geography: Geography,
     pause_ms: u64,
     compaction: bool,
     names_requests: bool,
@@ -89,10 +90,11 @@ impl Plan {
                 sample_entries: rng.random_range(8..64),
                 compare_ms: rng.random_range(100..1000),
                 encrypted: false,
+                look_up_ms: 0,
             },
             kinds,
             lasting: None,
-            latency_max: Duration::from_millis(rng.random_range(2..25)),
+            geography: Geography::near(Duration::from_millis(rng.random_range(2..25))),
             pause_ms: rng.random_range(20..120),
             compaction: rng.random_bool(0.6),
             names_requests: false,
@@ -125,7 +127,27 @@ impl Plan {
         if apart.random_bool(0.4) {
             plan.kinds.extend((0..5).map(|_| Kind::draw_sickness(apart)));
         }
+        if apart.random_bool(0.25) {
+            plan.geography = Geography::draw(apart);
+            (plan.flags.heartbeat_ms, plan.flags.election_ms) = (100, 1_000);
+        }
+        if apart.random_bool(0.2) {
+            plan.flags.look_up_ms = apart.random_range(10..2_500);
+        }
+        if apart.random_bool(0.3) {
+            plan.kinds.extend([Kind::Pause; 3]);
+        }
         plan
+    }
+
+    /// See [`progress::limit_ms`].
+    fn limit_ms(&self) -> u64 {
+        progress::limit_ms(self.flags.election_ms, self.geography.farthest_ms())
+    }
+
+    /// When the faults begin: a cluster needs its names resolved, and some round trips, before it serves.
+    fn start_ms(&self) -> u64 {
+        self.flags.look_up_ms + 12 * self.geography.farthest_ms()
     }
 
     /// Number of current and possible members.
@@ -141,14 +163,15 @@ impl Plan {
 pub fn run(seed: u64) -> Result<Report, String> {
     let mut rng = StdRng::seed_from_u64(seed);
     let plan = Plan::draw(&mut rng, &mut StdRng::seed_from_u64(!seed));
-    let mut sim = network(&mut rng, plan.latency_max);
+    let mut sim = network(&mut rng, plan.geography.jitter());
     let gained = Gained::default();
     let machines: Vec<Machine> = (0..plan.machines())
         .map(|index| Machine::new(index, plan.flags, gained.clone(), rng.random()))
         .collect();
     machines.iter().for_each(|machine| machine.start_in(&mut sim));
+    plan.geography.lay_out(&sim, machines.len());
     let scene = Scene {
-        record: Record::new(limits(seed, &plan.flags), gained),
+        record: Record::new(limits(seed, &plan), gained),
         members: &NAMES[..plan.machines()],
         pause_ms: plan.pause_ms,
         names_requests: plan.names_requests,
@@ -161,10 +184,11 @@ pub fn run(seed: u64) -> Result<Report, String> {
     };
     clients(&mut sim, &scene, &plan, &mut rng);
     if plan.changes_members {
-        let (scene, machines) = (scene.clone(), machines.clone());
+        let (scene, machines, end_ms) =
+            (scene.clone(), machines.clone(), plan.start_ms() + FAULTS_MS);
         sim.client("operator", async move {
             scene.begins().await;
-            members::work(scene, machines, seed, Duration::from_millis(FAULTS_MS)).await;
+            members::work(scene, machines, seed, Duration::from_millis(end_ms)).await;
             Ok(())
         });
     }
@@ -194,7 +218,8 @@ pub fn run(seed: u64) -> Result<Report, String> {
         probe::work(probed, noted).await;
         Ok(())
     });
-    let nemesis = Nemesis::new(rng.random(), plan.kinds, machines.clone(), plan.latency_max);
+    let nemesis =
+        Nemesis::new(rng.random(), plan.kinds.clone(), machines.clone(), plan.geography.clone());
     let mut world = World {
         sim,
         machines,
@@ -205,16 +230,11 @@ pub fn run(seed: u64) -> Result<Report, String> {
         acknowledged,
         settled: plan.settled,
     };
-    let audit = world.live(&scene, &plan.flags, plan.lasting)?;
-    report(&world, &scene, &plan.flags, &audit)
+    let audit = world.live(&scene, &plan)?;
+    report(&world, &scene, &plan, &audit)
 }
 
-fn report(
-    world: &World<'_>,
-    scene: &Scene,
-    flags: &Flags,
-    audit: &Audit,
-) -> Result<Report, String> {
+fn report(world: &World<'_>, scene: &Scene, plan: &Plan, audit: &Audit) -> Result<Report, String> {
     scene.rights.judge()?;
     let summary = scene.record.finish(&audit.finals).map_err(|violation| violation.to_string())?;
     let mut coverage = world.nemesis.coverage.clone();
@@ -229,17 +249,19 @@ fn report(
     coverage.add("windows given up", summary.windows_given_up);
     let progress = world.progress.as_ref().ok_or("the clients never began")?;
     coverage.add("runs that served beside a lasting fault", u64::from(progress.has_outlasted));
+    coverage.add("runs with distant members", u64::from(plan.geography.farthest_ms() > 0));
+    coverage.add("runs with slow look-ups", u64::from(plan.flags.look_up_ms > 0));
     if summary.unjudged > 0 {
         return Err(format!("{} answers went too far back to be judged", summary.unjudged));
     }
     Ok(Report {
-        members: flags.members,
+        members: plan.flags.members,
         calls: summary.operations,
         revisions: u64::try_from(summary.revision).unwrap_or(0),
         looks: world.invariants.looks,
         simulated: world.sim.elapsed(),
         converged_after: audit.converged_after,
-        unserved_percent: 100 * progress.longest_ms / progress::limit_ms(flags.election_ms),
+        unserved_percent: 100 * progress.longest_ms / plan.limit_ms(),
         coverage,
     })
 }
@@ -250,13 +272,14 @@ const LEASE_LATE: Duration = Duration::from_secs(3);
 
 /// The checkers' limits. They search a few short windows per run, because many short ones also show what the
 /// certificate misses. Their starts are drawn by a separate generator, so that the search does not change the run.
-fn limits(seed: u64, flags: &Flags) -> Limits {
+fn limits(seed: u64, plan: &Plan) -> Limits {
+    let (flags, round_trip) = (plan.flags, Duration::from_millis(plan.geography.farthest_ms()));
     Limits {
         serializable_monotone: true,
         window_operations: 60,
         window_every_revisions: StdRng::seed_from_u64(seed).random_range(80..240),
         search_steps: 20_000,
-        lease_late: u64::try_from(LEASE_LATE.as_nanos()).ok(),
+        lease_late: u64::try_from((LEASE_LATE + 6 * round_trip).as_nanos()).ok(),
         // The minimum time to live is 1.5 election timeouts, in whole seconds.
         lease_ttl_least: i64::try_from((3 * flags.election_ms).div_ceil(2_000)).ok(),
         lease_fresh: flags.election_ms * 1_000_000,
@@ -341,19 +364,14 @@ struct World<'a> {
 
 impl World<'_> {
     /// Runs the faults, then the audit.
-    fn live(
-        &mut self,
-        scene: &Scene,
-        flags: &Flags,
-        lasting: Option<Kind>,
-    ) -> Result<Audit, String> {
-        while !*scene.begun.borrow() {
+    fn live(&mut self, scene: &Scene, plan: &Plan) -> Result<Audit, String> {
+        while !*scene.begun.borrow() || self.now_ms() < plan.start_ms() {
             self.step(scene)?;
         }
-        let limit_ms = progress::limit_ms(flags.election_ms);
+        let limit_ms = plan.limit_ms();
         self.progress = Some(Progress::new(self.machines.len(), limit_ms, self.now_ms()));
-        let mut last_ms = FAULTS_MS;
-        if let Some(kind) = lasting {
+        let mut last_ms = plan.start_ms() + FAULTS_MS;
+        if let Some(kind) = plan.lasting {
             self.outlast(scene, kind, limit_ms)?;
             last_ms = last_ms.max(self.now_ms() + FAULTS_MS / 2);
         }

@@ -8,12 +8,13 @@ use kvd_kit::settings;
 use kvd_sim::batch::{Runner, Script, in_parallel, is_long};
 
 /// The lab runs all drills, with more seeds.
-const DRILLS: [&str; 7] = [
+const DRILLS: [&str; 8] = [
     "frozen-leader",
     "slow-leader",
     "full-leader",
     "uncallable-leader",
     "frozen-follower",
+    "paused-follower",
     "all-slow",
     "all-frozen",
 ];

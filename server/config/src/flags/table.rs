@@ -285,7 +285,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "heartbeat-interval",
         Kind::Uint,
         "100",
-        "Milliseconds between heartbeats of the leader.",
+        "Milliseconds between heartbeats of the leader; an idle one sends four per election timeout.",
     ),
     served(
         "election-timeout",

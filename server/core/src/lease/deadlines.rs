@@ -10,12 +10,17 @@
 //! proposed by another      deadline = applied here + TTL + election timeout
 //! started, snapshot        deadline = now + recorded remaining time + election timeout
 //! recorded by another      deadline = at most that, counted from when the record was applied here
+//! renewed without the log  a new leader's deadline = at least the time of the last such renewal + TTL
 //! no leader for long       every deadline moves by that time, at most to that of a renewal now
 //! ```
 //!
 //! Because the other members add an election timeout, a leader can renew a lease without the log for one election
 //! timeout after it *proposed* a renewal that was committed. Every other member applied that renewal after it was
 //! proposed, so its deadline is later than any that the leader granted meanwhile.
+//!
+//! While the disks stall, a leader renews without the log for longer. Its caller tells a quorum the time, and each new
+//! leader allows for it. A recorded remaining time would hide such a renewal from a member that restarts, so a lease
+//! that has one always needs the log.
 //!
 //! This module doesn't know which member leads, and proposes nothing.
 
@@ -44,6 +49,10 @@ pub struct Deadlines {
     ending: BTreeMap<LeaseId, u64>,
     /// Leases with a renewal in the log that is not yet complete: they must not be ended meanwhile.
     renewing: BTreeSet<LeaseId>,
+    /// Leases whose remaining time is being recorded.
+    noting: BTreeSet<LeaseId>,
+    /// The deadlines allow for all renewals without the log before this time.
+    allowed_until: u64,
 }
 
 /// One lease. There can be a million in memory, so every field counts.
@@ -115,13 +124,21 @@ impl Deadlines {
             queue: BTreeSet::new(),
             ending: BTreeMap::new(),
             renewing: BTreeSet::new(),
+            noting: BTreeSet::new(),
+            allowed_until: 0,
         }
     }
 
     /// Loads the leases of an opened or received state. This member doesn't know when they were last renewed.
     pub fn load(&mut self, leases: impl IntoIterator<Item = (LeaseId, LeaseTerms)>, now: Duration) {
         let renewing = std::mem::take(&mut self.renewing);
-        *self = Self { renewing, ..Self::new(Duration::from_millis(self.election_ms)) };
+        let (noting, allowed_until) = (std::mem::take(&mut self.noting), up(now));
+        *self = Self {
+            renewing,
+            noting,
+            allowed_until,
+            ..Self::new(Duration::from_millis(self.election_ms))
+        };
         for (id, terms) in leases {
             let left = match terms.remaining_seconds {
                 0 => terms.ttl_seconds,
@@ -169,10 +186,37 @@ impl Deadlines {
     /// renewed meanwhile, as far as this member knows, gets at most the deadline that a renewal now would give.
     pub fn forgive(&mut self, without_leader: Duration, now: Duration) {
         let longer = up(without_leader);
-        for due in self.leases.values_mut() {
-            let renewed = after(now, due.ttl_seconds).saturating_add(self.election_ms);
-            let later = due.deadline.saturating_add(longer).min(renewed);
-            due.deadline = due.deadline.max(later);
+        let election_ms = self.election_ms;
+        self.extend(|_, due| {
+            let renewed = after(now, due.ttl_seconds).saturating_add(election_ms);
+            due.deadline.saturating_add(longer).min(renewed)
+        });
+    }
+
+    /// Allows for an earlier leader that renewed any lease without the log, so long ago. `noted` gives the recorded
+    /// remaining seconds of a lease, which include such a renewal. Returns whether that is news.
+    pub fn allow_for_unlogged(
+        &mut self,
+        age: Duration,
+        now: Duration,
+        noted: impl Fn(LeaseId) -> Option<i64>,
+    ) -> bool {
+        let renewed = now.saturating_sub(age);
+        if down(renewed) <= self.allowed_until || active(Mutant::UnloggedForgotten) {
+            return false;
+        }
+        self.allowed_until = up(renewed).saturating_add(1);
+        self.extend(|id, due| match after(renewed, due.ttl_seconds) {
+            later if later <= due.deadline => later,
+            later => noted(id).map_or(later, |seconds| later.min(after(now, seconds))),
+        });
+        true
+    }
+
+    /// Moves each deadline to the given one, if that is later.
+    fn extend(&mut self, later: impl Fn(LeaseId, &Due) -> u64) {
+        for (id, due) in &mut self.leases {
+            due.deadline = due.deadline.max(later(*id, due));
         }
         self.ending.clear();
         self.queue = self.leases.iter().map(|(id, due)| (due.deadline, *id)).collect();
@@ -269,6 +313,24 @@ impl Deadlines {
         let (ttl_seconds, deadline) = (due.ttl_seconds, due.deadline);
         self.set_deadline(id, deadline.max(after(arrived, ttl_seconds)));
         Some(ttl_seconds)
+    }
+
+    /// Renews a living lease without the log, unless its remaining time is being recorded, and returns its granted
+    /// seconds. The renewal counts only if no such time is recorded, and once a quorum knows when it was.
+    pub fn renew_unlogged(&mut self, id: LeaseId, now: Duration) -> Option<i64> {
+        let due = self.leases.get_mut(&id).filter(|due| due.deadline > down(now))?;
+        if self.noting.contains(&id) {
+            return None;
+        }
+        due.fresh_until = due.fresh_until.max(1);
+        let (ttl_seconds, deadline) = (due.ttl_seconds, due.deadline);
+        self.set_deadline(id, deadline.max(after(now, ttl_seconds)));
+        Some(ttl_seconds)
+    }
+
+    /// Names the leases whose remaining time is read next, until the entry that records it is complete.
+    pub fn set_noting(&mut self, ids: &[LeaseId]) {
+        self.noting = ids.iter().copied().collect();
     }
 
     /// Call it before a renewal is proposed. Returns false if the lease has expired, and then it must not be proposed.

@@ -6,7 +6,7 @@ use super::{Finding, advice, problem};
 use crate::survey::{Row, State, View, name};
 use crate::text::{self, size};
 
-/// Time that a heartbeat may take on average: half of the default pause between two of them.
+/// Average round trip from which users notice the distance in each write.
 const ROUND_TRIP_SECONDS_MAX: f64 = 0.050;
 /// Part of the quota above which the database counts as nearly full.
 const FULL: f64 = 0.8;
@@ -41,6 +41,7 @@ pub fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
     // Without a leader, what members say about the rest is out of date.
     if view.leader.is_some() {
         findings.extend(number(view));
+        findings.extend(indispensable(view));
         findings.extend(shared_hosts(view));
         findings.extend(versions(view));
         findings.extend(distant(view));
@@ -76,7 +77,7 @@ fn distant(view: &View) -> impl Iterator<Item = Finding> {
         let member = name(view.rows.iter().find(|row| format!("{:x}", row.id) == *id)?);
         Some(advice(
             format!("{member} answers the leader after {:.0} ms on average", seconds * 1000.0),
-            "check the network between them; if it is that long, set --heartbeat-interval above this time, and --election-timeout to ten times as much",
+            "check the network between them; each write waits for a quorum, and beyond 600 ms the members need a longer --election-timeout",
         ))
     })
 }
@@ -154,6 +155,31 @@ fn number(view: &View) -> Option<Finding> {
         }
         _ => None,
     }
+}
+
+/// A voter without which the others could elect no leader, although all of them run.
+fn indispensable(view: &View) -> Option<Finding> {
+    let voters: Vec<&Row> = view.rows.iter().filter(|row| !row.is_learner).collect();
+    let misses = |from: &Row, to: &Row| {
+        from.state
+            .as_ref()
+            .is_ok_and(|it| it.leadership.unreached.contains(&format!("{:x}", to.id)))
+    };
+    let is_explained = |row: &&Row| row.state.is_err() || super::leadership::explains(view, row);
+    if voters.len() < 3 || voters.iter().any(is_explained) {
+        return None;
+    }
+    voters.iter().find_map(|lost| {
+        let rest = || voters.iter().copied().filter(|row| row.id != lost.id);
+        let followers = |leader| rest().filter(|it| !misses(leader, it) && !misses(it, leader)).count();
+        let (from, to) = rest().find_map(|from| Some((from, rest().find(|to| misses(from, to))?)))?;
+        rest().all(|leader| 2 * followers(leader) <= voters.len()).then(|| {
+            problem(
+                format!("the cluster would not survive the loss of {}: {} does not reach {}", name(lost), name(from), name(to)),
+                "check the network between these two; if a round trip takes more than 600 ms, raise --election-timeout on all members to twice the round trip",
+            )
+        })
+    })
 }
 
 /// Members that one failure takes away together.
@@ -316,6 +342,20 @@ mod tests {
             "leadership left m3 12 s ago: its disk is full or nearly full",
         ];
         assert_eq!(found(&view), expected);
+    }
+
+    #[test]
+    fn followers_that_do_not_reach_each_other_depend_on_their_leader() {
+        let metrics =
+            "kvd_member_reachable{member=\"1\"} 1\nkvd_member_reachable{member=\"3\"} 0\n";
+        let mut view = healthy();
+        view.rows[1].state = Ok(State { leadership: Leadership::parse(metrics), ..state() });
+        assert_eq!(
+            found(&view),
+            ["the cluster would not survive the loss of m1: m2 does not reach m3"]
+        );
+        view.rows.extend([4, 5].map(|id| row(id, Ok(state()))));
+        assert_eq!(found(&view), [""; 0]);
     }
 
     #[test]

@@ -47,6 +47,8 @@ pub struct Leadership {
     pub sick: Vec<(String, String)>,
     /// The last leader that handed over, its reason, and the seconds since.
     pub handover: Option<(String, String, f64)>,
+    /// The members that do not respond to this one, or are too far away for its timeouts.
+    pub unreached: Vec<String>,
 }
 
 impl Leadership {
@@ -54,7 +56,11 @@ impl Leadership {
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let sick = pairs(text, "kvd_member_sick").into_iter();
+        let unreached = text.lines().filter_map(|line| {
+            line.strip_prefix("kvd_member_reachable{member=\"")?.strip_suffix("\"} 0")
+        });
         Self {
+            unreached: unreached.map(str::to_owned).collect(),
             sick: sick.map(|(member, cause, _)| (member, cause)).collect(),
             handover: pairs(text, "kvd_leadership_handover_age_seconds").pop(),
         }

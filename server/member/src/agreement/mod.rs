@@ -3,7 +3,6 @@
 pub(crate) mod verdict;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::ids::{Index, MemberId, Revision};
@@ -14,7 +13,7 @@ use self::verdict::Told;
 use crate::apply::Applier;
 use crate::apply::state_samples::Sample;
 use crate::fence::Fence;
-use crate::peer::pool::{Lane, Peers, within};
+use crate::peer::pool::{Lane, Peers};
 
 /// Collects what these members tell about their states, as far as they answer in time, and what this member has to
 /// tell.
@@ -24,10 +23,9 @@ pub(crate) async fn hear(
     members: BTreeMap<MemberId, Vec<String>>,
     applier: &Applier,
     fence: &Fence,
-    limit: Duration,
 ) -> BTreeMap<MemberId, Told> {
     let others = members.into_iter().filter(|(id, _)| *id != own).collect();
-    let mut told = ask(peers, others, limit).await;
+    let mut told = ask(peers, others).await;
     // This member's samples are read last, so that a state that was replaced meanwhile is not compared.
     told.insert(own, Told { samples: applier.samples().all(), fenced: fence.is_raised() });
     told
@@ -37,12 +35,11 @@ pub(crate) async fn hear(
 pub(crate) async fn ask(
     peers: &Peers,
     members: Vec<(MemberId, Vec<String>)>,
-    limit: Duration,
 ) -> BTreeMap<MemberId, Told> {
     let asked = members.iter().map(|(id, urls)| async move {
         let mut client = peers.client(*id, urls, Lane::Calls);
         let request = peers.request(*id, StateHashesRequest {});
-        let reply = within(limit, client.state_hashes(request)).await.ok()?;
+        let reply = peers.call(*id, client.state_hashes(request)).await.ok()?;
         Some((*id, told(reply)))
     });
     join_all(asked).await.into_iter().flatten().collect()

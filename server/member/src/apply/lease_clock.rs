@@ -109,9 +109,26 @@ impl LeaseClock {
         let mut counted = self.lock();
         counted.deadlines.forgive(without_leader, now);
         // Callers that wait for an overdue lease look again: it may live.
-        let waiting = std::mem::take(&mut counted.waiting);
-        drop(counted);
-        drop(waiting);
+        counted.waiting.clear();
+    }
+
+    /// See [`Deadlines::allow_for_unlogged`]. The View has all entries of earlier leaders.
+    pub(crate) fn allow_for_unlogged(&self, age: Duration, view: &View) {
+        let (now, mut counted) = (self.now().0, self.lock());
+        if counted.deadlines.allow_for_unlogged(age, now, |id| noted(view, id)) {
+            counted.waiting.clear();
+        }
+    }
+
+    /// See [`Deadlines::renew_unlogged`].
+    pub(crate) fn renew_unlogged(&self, id: LeaseId) -> Option<i64> {
+        let now = self.now().0;
+        self.lock().deadlines.renew_unlogged(id, now)
+    }
+
+    /// See [`Deadlines::set_noting`].
+    pub(crate) fn set_noting(&self, ids: &[LeaseId]) {
+        self.lock().deadlines.set_noting(ids);
     }
 
     /// Returns when a lease may have to be ended sooner than [`LeaseClock::next`] said. For one task only.
@@ -202,6 +219,11 @@ impl LeaseClock {
         // A panic aborts the process, so the lock is never seen poisoned.
         self.inner.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The remaining seconds of a lease that the log has noted since its last renewal.
+pub(crate) fn noted(view: &View, id: LeaseId) -> Option<i64> {
+    view.lease_terms(id).map(|terms| terms.remaining_seconds).filter(|seconds| *seconds > 0)
 }
 
 #[cfg(test)]

@@ -168,7 +168,7 @@ impl Applier {
         rhythm: Rhythm,
         fatal: Box<dyn Fn(Arc<Fatal>) + Send>,
         followers: Followers,
-    ) -> std::io::Result<Self> {
+    ) -> Self {
         let Followers { leases, samples, meters, traces, budgets, stopwatch } = followers;
         let published = Published::new(state.publish());
         leases.load(&published.view());
@@ -200,8 +200,8 @@ impl Applier {
             forge: forge.clone(),
         };
         let worker = Arc::new(Mutex::new(worker));
-        serve_queue(threads, "apply", work, Arc::clone(&worker))?;
-        Ok(Self {
+        serve_queue(threads, "apply", work, Arc::clone(&worker));
+        Self {
             queue,
             worker: Arc::downgrade(&worker),
             at_once: Arc::new(Semaphore::new(1)),
@@ -212,7 +212,7 @@ impl Applier {
             stopwatch,
             #[cfg(any(test, feature = "testing"))]
             forge,
-        })
+        }
     }
 }
 

@@ -61,6 +61,11 @@ impl Samples {
         kept.push_back(sample);
     }
 
+    /// The index of the first sample after this one.
+    pub(crate) fn next_after(&self, index: Index) -> Index {
+        Index((index.0 / self.every + 1) * self.every)
+    }
+
     /// Forgets all samples: the state was replaced, and they say nothing about the new one.
     pub(crate) fn clear(&self) {
         self.lock().clear();

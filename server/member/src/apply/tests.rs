@@ -40,8 +40,7 @@ fn scene(entries_max: u64) -> Scene {
     let followers = Followers::for_tests();
     let budgets = Arc::clone(&followers.budgets);
     let applier =
-        Applier::start(Threads::Os, state, send, Rhythm::alone(entries_max), fatal, followers)
-            .unwrap();
+        Applier::start(Threads::Os, state, send, Rhythm::alone(entries_max), fatal, followers);
     Scene { applier, store, budgets, checkpoints, reasons }
 }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use kvd_proto::peer::SeenLeader;
 use tokio::time::Instant;
 
-use super::reason::Reason;
+use super::Reason;
+use crate::health::Sickness::{CutOff, DiskFull, DiskSlow, DiskStalled, Unreachable};
 use crate::limits::LEADERS_REMEMBERED;
 use crate::raft::Leadership;
 
@@ -31,11 +32,13 @@ impl Ending {
             Self::Gone => return (3, "the previous leader's process ended".to_owned()),
             Self::HandedOver(Reason::Requested) => "on request",
             Self::HandedOver(Reason::Avoided) => "because it runs with --avoid-leadership",
-            Self::HandedOver(Reason::DiskSlow) => "because its disk was slow",
-            Self::HandedOver(Reason::DiskFull) => "because its disk was full",
-            Self::HandedOver(Reason::CutOff) => "because it could not call other members",
-            Self::HandedOver(Reason::Unreachable) => "because other members could not call it",
-            Self::HandedOver(Reason::DiskStalled) => "because its disk stalled",
+            Self::HandedOver(Reason::Sick(DiskSlow)) => "because its disk was slow",
+            Self::HandedOver(Reason::Sick(DiskFull)) => "because its disk was full",
+            Self::HandedOver(Reason::Sick(CutOff)) => "because it could not call other members",
+            Self::HandedOver(Reason::Sick(Unreachable)) => {
+                "because other members could not call it"
+            }
+            Self::HandedOver(Reason::Sick(DiskStalled)) => "because its disk stalled",
             Self::HandedOver(Reason::Diverged) => "because its state differed from the quorum's",
             Self::HandedOver(Reason::Removed) => "before its removal",
             Self::HandedOver(Reason::Stopping) => "before it stopped",
@@ -79,7 +82,7 @@ impl Leaders {
                 None => is_first.then_some(Ending::Founded),
             };
             let (specificity, reason) = ending.map(Ending::told).unwrap_or_default();
-            let age_ms = u64::try_from((now - *since).as_millis()).unwrap_or(u64::MAX);
+            let age_ms = crate::presence::millis(now - *since);
             let (term, leader) = (leadership.term.0, leadership.leader.0);
             SeenLeader { term, leader, age_ms, reason, specificity }
         });

@@ -1,45 +1,43 @@
 //! Every handover of leadership, whatever its reason, and the members' reports by which a successor is chosen.
 //!
 //! ```text
-//!   tasks/reports      exchanges reports with each member   -> contact
-//!   tasks/leadership   contacts + own health -> choice       -> raft/handover -> record
-//!   stop, removal, an operator's request      -> the same
+//!   tasks/probes    exchanges reports with each member  -> peer/table
+//!   tasks/steward   table + own health -> verdict       -> raft/handover -> record
+//!   stop, removal, an operator's request                -> the same
 //! ```
 
-pub(crate) mod choice;
-mod contact;
 mod leaders;
-mod reason;
 mod record;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::ids::{MemberId, Term};
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::peer;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-use self::choice::{Choice, Fitness, Present, Situation};
-use self::contact::Contact;
-pub(crate) use self::contact::report_interval;
 pub(crate) use self::leaders::Ending;
 use self::leaders::Leaders;
-pub use self::reason::Reason;
 use self::record::Probation;
 pub use self::record::{Handover, Record};
 use crate::apply::Published;
 use crate::fence::Fence;
 use crate::health::{DiskHealth, Health};
+use crate::peer::identity::PROTOCOL;
+use crate::peer::pool::Peers;
+use crate::peer::table::{PeerStatus, Table};
+use crate::presence::millis;
 use crate::raft::{HandoverError, Leadership, Raft};
-
-type Contacts = BTreeMap<MemberId, Contact>;
+use crate::verdict::choice::{Choice, Fitness, Present, Situation};
+pub use crate::verdict::reason::Reason;
 
 /// The sources of this member's own report.
 pub(crate) struct Parts {
     pub(crate) raft: Raft,
+    pub(crate) peers: Peers,
     pub(crate) published: Published,
     pub(crate) health: Health,
     pub(crate) fence: Fence,
@@ -52,9 +50,6 @@ pub(crate) struct Parts {
 pub(crate) struct Handovers {
     parts: Parts,
     started: Instant,
-    contacts: watch::Sender<Contacts>,
-    /// Changes when reports are wanted at once.
-    hurry: watch::Sender<()>,
     /// One handover runs at a time: two offers would start two elections.
     turn: Semaphore,
     history: Mutex<History>,
@@ -83,28 +78,30 @@ impl History {
 /// Handing over.
 impl Handovers {
     pub(crate) fn new(parts: Parts) -> Arc<Self> {
-        let (contacts, hurry) = Default::default();
         let (turn, history) = (Semaphore::new(1), Mutex::default());
-        Arc::new(Self { parts, started: Instant::now(), contacts, hurry, turn, history })
+        Arc::new(Self { parts, started: Instant::now(), turn, history })
     }
 
     /// The cluster as this member knows it now.
     pub(crate) fn situation(&self) -> Situation {
-        let raft = &self.parts.raft;
-        let (own, election, now) = (raft.own_id(), raft.round_timeout(), Instant::now());
-        let mut present =
-            BTreeMap::from([(own, Present { fitness: self.fitness(), matched: None })]);
-        for (id, contact) in self.contacts.borrow().iter() {
-            if contact.is_present(now, election) {
-                present.insert(*id, Present { fitness: contact.fitness.clone(), matched: None });
-            }
-        }
+        let Parts { raft, peers, .. } = &self.parts;
+        let row = |(id, status): (&MemberId, &PeerStatus)| {
+            let (fitness, round_trip) =
+                (peers.present(status)?.into(), status.contact.round_trip());
+            Some((
+                *id,
+                Present { fitness, matched: None, round_trip: round_trip.unwrap_or_default() },
+            ))
+        };
+        let mut present: BTreeMap<_, _> = peers.table().iter().filter_map(row).collect();
+        let own = Present { fitness: (&self.report()).into(), ..Present::default() };
+        present.insert(raft.own_id(), own);
         for (id, follower) in raft.followers() {
-            if follower.silent.is_some_and(|silent| silent <= election) {
+            if follower.responds && !peers.is_gone(id) {
                 present.entry(id).or_default().matched = follower.matched;
             }
         }
-        Situation { own, voters: raft.voters(), present, election }
+        Situation { own: raft.own_id(), voters: raft.voters(), present, timing: peers.timing() }
     }
 
     /// Whether this member has a healthier successor, so that a request had better wait for that one.
@@ -117,9 +114,9 @@ impl Handovers {
         self.follow(self.situation().choose(Some(reason)).ok_or(HandoverError::NoSuccessor)?).await
     }
 
-    /// Hands over as chosen, within an election timeout. Returns the next leader.
+    /// Hands over as chosen. Returns the next leader.
     pub(crate) async fn follow(&self, choice: Choice) -> Result<MemberId, HandoverError> {
-        self.hand_over(choice.to, choice.reason, self.parts.raft.round_timeout()).await
+        self.hand_over(choice.to, choice.reason, self.parts.peers.timing().handover()).await
     }
 
     /// Hands leadership to this voter. Returns the next leader.
@@ -140,10 +137,10 @@ impl Handovers {
                 next = self.reported_after(leadership) => Ok(next),
             }
         };
-        let next = timeout(limit, moved).await;
+        let next = self.parts.peers.presence().timeout(limit, moved).await;
         self.intend(leadership, reason);
         self.conclude();
-        Ok(next.map_err(|_elapsed| HandoverError::Timeout)??)
+        Ok(next.ok_or(HandoverError::Timeout)??)
     }
 
     /// Notes why this leadership should end; see [`Self::conclude`].
@@ -154,11 +151,11 @@ impl Handovers {
 
     /// Records and logs a handover, if this member has lately had a reason to leave and another one leads now.
     pub(crate) fn conclude(&self) {
-        let (raft, now) = (&self.parts.raft, Instant::now());
+        let (raft, timing, now) = (&self.parts.raft, self.parts.peers.timing(), Instant::now());
         let Some(intended) = self.history().intended else { return };
         let left = Leadership { term: intended.term, leader: intended.from };
         let next = raft.leader().max(self.reported_leader()).filter(|next| *next > left);
-        if next.is_none() && now - intended.at < 5 * raft.round_timeout() {
+        if next.is_none() && now - intended.at < timing.lost() + timing.handover() {
             return;
         }
         let handover = Handover { at: now, ..intended };
@@ -170,7 +167,7 @@ impl Handovers {
         if history.note(handover) {
             history.own = Some(handover);
             if handover.reason.is_sickness() {
-                history.probation.begin(now);
+                history.probation.begin(now, 10 * timing.election);
             }
             drop(history);
             let (name, reason) = (self.parts.published.name_of(next), handover.reason.name());
@@ -180,22 +177,25 @@ impl Handovers {
 
     /// Waits until another member reports a newer leadership.
     async fn reported_after(&self, own: Leadership) -> MemberId {
-        let mut contacts = self.contacts.subscribe();
+        let mut probed = self.parts.peers.probed();
         loop {
             if let Some(newer) = self.reported_leader().filter(|reported| *reported > own) {
                 return newer.leader;
             }
             // The sender lives in `self`, so waiting can only end with a change.
-            let _changed = contacts.changed().await;
+            let _changed = probed.changed().await;
         }
     }
 
     /// The newest leadership that another member has reported lately.
     pub(crate) fn reported_leader(&self) -> Option<Leadership> {
-        let (election, now) = (self.parts.raft.round_timeout(), Instant::now());
-        let contacts = self.contacts.borrow();
-        let present = contacts.values().filter(|contact| contact.is_present(now, election));
-        present.filter_map(|contact| contact.leadership).max()
+        let peers = &self.parts.peers;
+        let leader = peers
+            .table()
+            .values()
+            .filter_map(|it| peers.present(it)?.leader)
+            .max_by_key(|it| (it.term, it.node));
+        leader.map(Leadership::from)
     }
 
     /// The handovers and the sick members that this member knows of.
@@ -232,112 +232,70 @@ impl Handovers {
 impl Handovers {
     /// This member's report.
     pub(crate) fn report(&self) -> peer::Report {
-        let fitness = self.fitness();
-        let handover = self.history().own.map(|it| peer::Handover {
+        let Parts { raft, peers, health, fence, shutdown, avoids, .. } = &self.parts;
+        let is_accused = |it: &PeerStatus| {
+            it.contact.cannot_be_called(peers.timing_of(it)) && peers.present(it).is_some()
+        };
+        let cannot_call =
+            peers.table().iter().filter(|(_, it)| is_accused(it)).map(|it| it.0.0).collect();
+        let history = self.history();
+        let handover = history.own.map(|it| peer::Handover {
             term: it.term.0,
             reason: it.reason.name().to_owned(),
-            age_ms: u64::try_from(it.at.elapsed().as_millis()).unwrap_or(u64::MAX),
-        });
-        let leader = self.parts.raft.leader().map(|it| peer::Ballot {
-            term: it.term.0,
-            node: it.leader.0,
-            committed: true,
+            age_ms: millis(it.at.elapsed()),
         });
         peer::Report {
-            health: Some(self.parts.health.report()),
-            log_stalled_ms: u64::try_from(fitness.log_stalled.as_millis()).unwrap_or(u64::MAX),
-            fenced: fitness.is_fenced,
-            stopping: fitness.is_stopping,
-            avoids: fitness.avoids,
-            on_probation: fitness.is_on_probation,
-            cannot_call: fitness.cannot_call.iter().map(|member| member.0).collect(),
-            leader,
+            health: Some(health.report()),
+            log_stalled_ms: millis(health.disk_watch().log_stalled()),
+            fenced: fence.is_raised(),
+            stopping: shutdown.is_begun(),
+            avoids: *avoids,
+            on_probation: history.probation.lasts(Instant::now())
+                || health.condition().cause().is_some(),
+            cannot_call,
+            leader: raft.leader().map(Leadership::ballot),
             handover,
+            protocol_minor: PROTOCOL.1,
+            ..peer::Report::default()
         }
-    }
-
-    /// Takes the report in a member's call.
-    pub(crate) fn note_call(&self, from: MemberId, report: &peer::Report) {
-        let election = self.parts.raft.round_timeout();
-        self.note(from, report, |contact, now| contact.note_call(now, election));
-    }
-
-    /// Takes the report in a member's response.
-    pub(crate) fn note_response(&self, from: MemberId, report: &peer::Report) {
-        self.note(from, report, Contact::note_response);
-    }
-
-    /// Forgets a member that has left the cluster.
-    pub(crate) fn forget(&self, member: MemberId) {
-        self.contacts.send_modify(|contacts| drop(contacts.remove(&member)));
-    }
-
-    /// Changes when reports are wanted at once.
-    pub(crate) fn hurry(&self) -> watch::Receiver<()> {
-        self.hurry.subscribe()
     }
 
     /// Has all members asked for new reports, and waits briefly for those that are present.
     pub(crate) async fn refresh(&self) {
-        let (election, asked) = (self.parts.raft.round_timeout(), Instant::now());
-        self.hurry.send_replace(());
-        let is_done = |it: &Contact| it.heard_at >= asked || !it.is_present(asked, election);
-        let mut contacts = self.contacts.subscribe();
-        let all = async { contacts.wait_for(|all| all.values().all(is_done)).await.is_ok() };
-        let _in_time = timeout(election / 10, all).await;
+        let peers = &self.parts.peers;
+        let are_new = |table: &Table, round| {
+            let is_done =
+                |it: &PeerStatus| it.contact.probed >= Some(round) || peers.present(it).is_none();
+            table.values().all(is_done).then_some(())
+        };
+        peers.presence().timeout(2 * peers.timing().turn(), peers.probe_until(are_new)).await;
     }
 
-    fn fitness(&self) -> Fitness {
-        let Parts { raft, health, fence, shutdown, avoids, .. } = &self.parts;
-        let (election, now) = (raft.round_timeout(), Instant::now());
-        let is_accused =
-            |it: &Contact| it.is_present(now, election) && it.cannot_be_called(election);
-        let cannot_call: BTreeSet<MemberId> = self
-            .contacts
-            .borrow()
-            .iter()
-            .filter(|(_, it)| is_accused(it))
-            .map(|it| *it.0)
-            .collect();
-        Fitness {
-            disk: Some(health.disk()),
-            log_stalled: health.disk_watch().log_stalled(),
-            is_fenced: fence.is_raised(),
-            is_stopping: shutdown.is_begun(),
-            avoids: *avoids,
-            is_on_probation: self.history().probation.lasts(now)
-                || health.condition().cause().is_some(),
-            cannot_call,
-        }
-    }
-
-    fn note(&self, from: MemberId, report: &peer::Report, how: impl FnOnce(&mut Contact, Instant)) {
-        let now = Instant::now();
-        self.contacts.send_modify(|contacts| {
-            let contact = contacts.entry(from).or_insert_with(|| Contact::new(now));
-            how(contact, now);
-            contact.leadership = report
-                .leader
-                .map(|it| Leadership { term: Term(it.term), leader: MemberId(it.node) });
-            contact.fitness = Fitness {
-                disk: report.health.as_ref().map(DiskHealth::from),
-                log_stalled: Duration::from_millis(report.log_stalled_ms),
-                is_fenced: report.fenced,
-                is_stopping: report.stopping,
-                avoids: report.avoids,
-                is_on_probation: report.on_probation,
-                cannot_call: report.cannot_call.iter().copied().map(MemberId).collect(),
-            };
-        });
+    /// Takes another member's report.
+    pub(crate) fn note(&self, from: MemberId, report: &peer::Report) {
         // The former leader's own log may be on its sick disk, so every member logs the reason.
         if let Some(told) = &report.handover
             && let Some(reason) = Reason::from_name(&told.reason)
-            && let Some(at) = now.checked_sub(Duration::from_millis(told.age_ms))
+            && let Some(at) = Instant::now().checked_sub(Duration::from_millis(told.age_ms))
             && at >= self.started
             && self.history().note(Handover { from, term: Term(told.term), reason, at })
         {
             let (name, reason) = (self.parts.published.name_of(from), reason.name());
             tracing::info!(member = %from, name, reason, "the former leader has handed over");
+        }
+    }
+}
+
+impl From<&peer::Report> for Fitness {
+    fn from(report: &peer::Report) -> Self {
+        Self {
+            disk: report.health.as_ref().map(DiskHealth::from),
+            log_stalled: Duration::from_millis(report.log_stalled_ms),
+            is_fenced: report.fenced,
+            is_stopping: report.stopping,
+            avoids: report.avoids,
+            is_on_probation: report.on_probation,
+            cannot_call: report.cannot_call.iter().copied().map(MemberId).collect(),
         }
     }
 }

@@ -6,8 +6,10 @@ use std::time::Duration;
 use kvd_core::ids::{MemberId, Term};
 use tokio::time::Instant;
 
-use super::reason::Reason;
-use crate::limits::{PROBATION, PROBATION_MAX};
+use super::Reason;
+
+/// The longest probation. After this time without a relapse, the next one is short again.
+const PROBATION_MAX: Duration = Duration::from_secs(3600);
 
 /// A leader has handed over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,9 +56,10 @@ pub(super) struct Probation {
 }
 
 impl Probation {
-    pub(super) fn begin(&mut self, now: Instant) {
+    /// Begins a probation of this length, or of twice the last one after a relapse.
+    pub(super) fn begin(&mut self, now: Instant, first: Duration) {
         let relapse = self.last.filter(|(_, end)| now < *end + PROBATION_MAX);
-        let length = relapse.map_or(PROBATION, |(before, _)| PROBATION_MAX.min(2 * before));
+        let length = relapse.map_or(first, |(before, _)| PROBATION_MAX.min(2 * before));
         self.last = Some((length, now + length));
     }
 
@@ -72,11 +75,12 @@ mod tests {
     #[test]
     fn a_relapse_doubles_the_probation_until_it_is_forgotten() {
         let (mut probation, mut now) = (Probation::default(), Instant::now());
+        let first = Duration::from_secs(10);
         assert!(!probation.lasts(now));
-        for (pause, times) in [(PROBATION, 1), (PROBATION, 2), (PROBATION, 4), (PROBATION_MAX, 1)] {
+        for (pause, times) in [(first, 1), (first, 2), (first, 4), (PROBATION_MAX, 1)] {
             now += pause;
-            probation.begin(now);
-            now += times * PROBATION;
+            probation.begin(now, first);
+            now += times * first;
             assert!(probation.lasts(now - Duration::from_millis(1)) && !probation.lasts(now));
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! A thread that is stuck in the kernel cannot report that. So it records when each operation begins, and a reader
 //! computes the age. Only single operations count, not the queue in front of them: an overloaded disk is not stalled.
+//! An idle member measures nothing: a disk that no request waits for harms no client.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,9 @@ use kvd_storage::space::Level;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::limits::{STATE_STALL_GRACE, SYNC_SAMPLE_BYTES_MAX, SYNC_SAMPLES, WAIT_REMEMBERED};
+use crate::limits::{SYNC_SAMPLE_BYTES_MAX, SYNC_SAMPLES};
+use crate::presence::Presence;
+use crate::timing::Timing;
 
 /// The state of a member's disk at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub struct DiskHealth {
     pub stalled: Duration,
     /// The longest recent wait for the disk, including the present one.
     pub longest: Duration,
-    /// The median of the last small syncs of the log's device; `None` until there are enough.
+    /// The median of the last small syncs of the log's device; `None` without enough recent ones.
     pub sync: Option<Duration>,
     /// The free space; also critical if the log finds no room.
     pub space: Level,
@@ -31,50 +34,20 @@ pub struct DiskHealth {
 
 /// Times operations that follow one another; clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stopwatch(Arc<Mutex<Times>>);
-
-#[derive(Debug, Default)]
-struct Times {
-    begun: Option<Instant>,
-    /// The longest recent operation, and when it ended.
-    longest: Option<(Duration, Instant)>,
-}
-
-impl Times {
-    fn remembered(&self, now: Instant) -> Duration {
-        let recent = self.longest.filter(|(_, ended)| now - *ended < WAIT_REMEMBERED);
-        recent.map_or(Duration::ZERO, |(took, _)| took)
-    }
-}
+pub(crate) struct Stopwatch(Arc<Mutex<Option<Instant>>>);
 
 impl Stopwatch {
     /// Records that an operation begins, unless one is running.
     pub(crate) fn start(&self) {
-        self.times().begun.get_or_insert_with(Instant::now);
+        self.begun().get_or_insert_with(Instant::now);
     }
 
-    /// Records that the operation has ended, and returns how long it took.
-    pub(crate) fn stop(&self) -> Duration {
-        let mut times = self.times();
-        let Some(begun) = times.begun.take() else { return Duration::ZERO };
-        let now = Instant::now();
-        let took = now - begun;
-        if took >= times.remembered(now) {
-            times.longest = Some((took, now));
-        }
-        took
+    /// Records that the operation has ended.
+    pub(crate) fn stop(&self) {
+        *self.begun() = None;
     }
 
-    /// The age of the running operation; zero if there is none.
-    pub(crate) fn running(&self) -> Duration {
-        self.times().begun.map_or(Duration::ZERO, |begun| begun.elapsed())
-    }
-
-    fn remembered(&self) -> Duration {
-        self.times().remembered(Instant::now())
-    }
-
-    fn times(&self) -> MutexGuard<'_, Times> {
+    fn begun(&self) -> MutexGuard<'_, Option<Instant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -82,37 +55,43 @@ impl Stopwatch {
 /// Everything for which the member may wait.
 pub(crate) struct DiskWatch {
     /// The log's writer.
-    pub(crate) log: Stopwatch,
-    /// The probe of the log's device.
-    pub(crate) log_probe: Stopwatch,
+    log: Stopwatch,
     /// The probe of the data directory's device, if the log has its own.
     pub(crate) state_probe: Stopwatch,
     /// A checkpoint that cannot go on.
     pub(crate) checkpoint: Stopwatch,
     /// A batch of entries that the applier has not finished.
     pub(crate) applying: Stopwatch,
-    syncs: Mutex<Syncs>,
+    past: Mutex<Past>,
     is_log_starved: AtomicBool,
     space: watch::Receiver<Level>,
+    pub(super) timing: Timing,
+    presence: Presence,
 }
 
-struct Syncs {
-    /// The durations of the last ones, the oldest first.
-    recent: VecDeque<Duration>,
-    last_at: Instant,
+/// The last operations of the log.
+#[derive(Default)]
+struct Past {
+    /// The durations of the last small syncs, the oldest first.
+    syncs: VecDeque<Duration>,
+    synced_at: Option<Instant>,
+    /// The longest recent operation, and when it ended.
+    longest: Option<(Duration, Instant)>,
 }
 
 impl DiskWatch {
-    pub(super) fn new(space: watch::Receiver<Level>) -> Self {
+    pub(super) fn new(space: watch::Receiver<Level>, timing: Timing, presence: Presence) -> Self {
+        let (log, state_probe, checkpoint, applying, past, is_log_starved) = Default::default();
         Self {
-            log: Stopwatch::default(),
-            log_probe: Stopwatch::default(),
-            state_probe: Stopwatch::default(),
-            checkpoint: Stopwatch::default(),
-            applying: Stopwatch::default(),
-            syncs: Mutex::new(Syncs { recent: VecDeque::new(), last_at: Instant::now() }),
-            is_log_starved: AtomicBool::new(false),
+            log,
+            state_probe,
+            checkpoint,
+            applying,
+            past,
+            is_log_starved,
             space,
+            timing,
+            presence,
         }
     }
 
@@ -120,51 +99,67 @@ impl DiskWatch {
     pub(crate) fn note_log(&self, activity: Activity) {
         match activity {
             Activity::Begins => self.log.start(),
-            Activity::Synced { bytes } if bytes <= SYNC_SAMPLE_BYTES_MAX => {
-                self.note_sync(self.log.running());
+            Activity::Synced { bytes } => {
+                let (took, mut past) = (self.log_stalled(), self.past());
+                past.synced_at = Some(Instant::now());
+                if bytes <= SYNC_SAMPLE_BYTES_MAX {
+                    if past.syncs.len() == SYNC_SAMPLES {
+                        past.syncs.pop_front();
+                    }
+                    past.syncs.push_back(took);
+                }
             }
-            Activity::Synced { .. } => {}
             Activity::Ends { is_starved } => {
+                let took = self.log_stalled();
+                if took >= self.remembered() {
+                    self.past().longest = Some((took, Instant::now()));
+                }
                 self.log.stop();
                 self.is_log_starved.store(is_starved, Ordering::Relaxed);
             }
         }
     }
 
-    /// Records a small sync of the log's device.
-    pub(crate) fn note_sync(&self, took: Duration) {
-        let mut syncs = self.syncs();
-        if syncs.recent.len() == SYNC_SAMPLES {
-            syncs.recent.pop_front();
-        }
-        syncs.recent.push_back(took);
-        syncs.last_at = Instant::now();
-    }
-
-    /// The time since the last such sync ended.
-    pub(crate) fn since_sync(&self) -> Duration {
-        self.syncs().last_at.elapsed()
+    /// Whether the log was written lately.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.past().synced_at.is_some_and(|at| at.elapsed() < 2 * self.timing.hiccup())
     }
 
     pub(super) fn read(&self) -> DiskHealth {
         // Applying also waits for a disk that is merely busy, and the state's device may pause without harm.
-        let probed = self.state_probe.running();
-        let applying = self.applying.running().min(probed.max(self.checkpoint.running()));
-        let state = applying.max(probed.saturating_sub(STATE_STALL_GRACE));
+        let probed = self.running(&self.state_probe);
+        let applying = self.running(&self.applying).min(probed.max(self.running(&self.checkpoint)));
+        let state = applying.max(probed.saturating_sub(self.timing.election));
         let stalled = self.log_stalled().max(state);
-        let mut syncs = Vec::from(self.syncs().recent.clone());
+        let mut syncs = Vec::from(self.past().syncs.clone());
         syncs.sort_unstable();
+        let has_median = syncs.len() > SYNC_SAMPLES / 2 && self.is_in_use();
         DiskHealth {
             stalled,
-            longest: stalled.max(self.log.remembered()).max(self.log_probe.remembered()),
-            sync: (syncs.len() > SYNC_SAMPLES / 2).then(|| syncs[syncs.len() / 2]),
+            longest: stalled.max(self.remembered()),
+            sync: has_median.then(|| syncs[syncs.len() / 2]),
             space: self.space(),
         }
     }
 
     /// The present wait for the log's device alone. A member whose other device stalls still votes and takes entries.
     pub(crate) fn log_stalled(&self) -> Duration {
-        self.log.running().max(self.log_probe.running())
+        self.running(&self.log)
+    }
+
+    /// The age of the running operation, without the pauses of this process; zero if there is none.
+    fn running(&self, stopwatch: &Stopwatch) -> Duration {
+        let Some(begun) = *stopwatch.begun() else { return Duration::ZERO };
+        let ran = self.presence.ran_since(begun);
+        // A pause is noticed only from the next pulse on.
+        let has_paused = begun.elapsed() > ran + self.timing.retry();
+        if has_paused { ran.saturating_sub(self.timing.tick()) } else { ran }
+    }
+
+    /// The longest operation of the time in which other members may still decide by an earlier report.
+    fn remembered(&self) -> Duration {
+        let recent = self.past().longest.filter(|(_, at)| at.elapsed() < 2 * self.timing.election);
+        recent.map_or(Duration::ZERO, |(took, _)| took)
     }
 
     /// See [`DiskHealth::space`].
@@ -173,8 +168,8 @@ impl DiskWatch {
         if is_starved { Level::Critical } else { *self.space.borrow() }
     }
 
-    fn syncs(&self) -> MutexGuard<'_, Syncs> {
-        self.syncs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn past(&self) -> MutexGuard<'_, Past> {
+        self.past.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -220,7 +215,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn disk() -> DiskWatch {
-        DiskWatch::new(watch::channel(Level::Plenty).1)
+        DiskWatch::new(watch::channel(Level::Plenty).1, Timing::new(100, 1000), Presence::new())
     }
 
     async fn write(disk: &DiskWatch, bytes: u64, takes: Duration) {
@@ -239,11 +234,19 @@ mod tests {
         write(&disk, 512, MS).await;
         write(&disk, 512, MS).await;
         assert_eq!((disk.read().stalled, disk.read().longest), (Duration::ZERO, 701 * MS));
-        advance(WAIT_REMEMBERED).await;
+        advance(2000 * MS).await;
         assert_eq!(disk.read().longest, Duration::ZERO);
         disk.note_log(Activity::Ends { is_starved: true });
         assert_eq!(disk.read().space, Level::Critical);
         assert_eq!(DiskHealth::from(&HealthReport::from(disk.read())), disk.read());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_of_the_process_is_no_stall() {
+        let disk = disk();
+        disk.presence.pulse(Instant::now() + disk.timing.tick(), Duration::ZERO);
+        write(&disk, 512, 700 * MS).await;
+        assert_eq!(disk.read().longest, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
@@ -269,7 +272,7 @@ mod tests {
         assert_eq!(disk.read().stalled, 600 * MS);
         disk.applying.stop();
         assert_eq!(disk.read().stalled, Duration::ZERO, "nothing waits for the device");
-        advance(STATE_STALL_GRACE).await;
+        advance(1000 * MS).await;
         assert_eq!(disk.read().stalled, 600 * MS);
     }
 }

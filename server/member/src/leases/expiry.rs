@@ -8,71 +8,72 @@
 //! While this cluster follows another one, expired leases are renewed instead.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::codec;
 use kvd_core::command::{Command, LeaseExpire, LeaseRenew, Proposal};
 use kvd_core::ids::LeaseId;
 use kvd_core::lease::deadlines::Overdue;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::pace::{Pace, fitting};
-use super::{LOOK, Leases};
+use super::{Leases, Parts};
 use crate::migration::HOLD;
+use crate::peer::pool::until;
 use crate::raft::Leadership;
 
 impl Leases {
     /// Ends leases until this member's state turns out to be wrong: a wrong state must not end leases.
     pub(crate) async fn end_expired(self: Arc<Self>) {
-        let ends = async {
-            let (mut led, mut pace) = (Instant::now(), Pace::new());
-            loop {
-                self.until_one_is_due(&mut led).await;
-                if self.end_batch(&mut pace).await {
-                    led = Instant::now();
-                }
-            }
-        };
         tokio::select! {
             biased;
             () = self.parts.fence.raised() => {}
-            () = ends => {}
+            () = self.end_when_due() => {}
         }
     }
 
-    /// Returns when this member leads and a lease has expired. `led` is the last time at which a leader was known.
-    async fn until_one_is_due(&self, led: &mut Instant) {
-        let mut changes = self.parts.raft.leadership_changes();
+    async fn end_when_due(&self) {
+        let Parts { raft, peers, clock, .. } = &self.parts;
+        let (mut changes, mut pace) = (raft.leadership_changes(), Pace::new());
+        // The time in which clients could not renew, up to the last look; and the leader at that look.
+        let (mut outage, mut looked_at, mut known) = (Duration::ZERO, Instant::now(), None);
         loop {
-            let leads = self.follow_leadership(led);
-            let next = if leads { self.parts.clock.next() } else { None };
-            let now = Instant::now();
-            if next.is_some_and(|next| next <= now) {
-                return;
+            let thawed = peers.presence().thawed();
+            let (at, leader) = (
+                std::mem::replace(&mut looked_at, Instant::now()),
+                changes.borrow_and_update().known(),
+            );
+            outage +=
+                if known.is_some() { peers.presence().frozen_since(at) } else { at.elapsed() };
+            if leader.is_some() {
+                self.forgive(std::mem::take(&mut outage));
             }
-            // If the leader falls silent, no notification tells of it.
-            let look = next.map_or(now + LOOK, |next| next.min(now + LOOK));
+            let leads = leader.is_some_and(|it| self.is_own(it));
+            let next = clock.next().filter(|_| leads);
+            // A new leader also begins with a batch, so that the others soon learn what it knows of earlier renewals.
+            let is_new = std::mem::replace(&mut known, leader) != leader;
+            if leads && (is_new || next.is_some_and(|next| next <= looked_at)) {
+                let has_led = self.end_batch(&mut pace).await;
+                known = known.filter(|_| has_led);
+                continue;
+            }
             tokio::select! {
-                () = sleep_until(look) => {}
-                () = self.parts.clock.sooner(), if leads => {}
-                () = changes.changed() => {}
+                () = until(next) => {}
+                () = clock.sooner(), if leads => {}
+                _ = changes.changed() => {}
+                () = thawed => {}
             }
         }
     }
 
-    /// Whether this member leads. If there was no leader for longer than it takes to replace one, all leases are
-    /// extended by that time.
-    fn follow_leadership(&self, led: &mut Instant) -> bool {
-        let Some(leadership) = self.parts.raft.leader() else { return false };
-        let without = std::mem::replace(led, Instant::now()).elapsed();
-        if without > self.parts.outage {
-            tracing::info!(
-                ms = without.as_millis(),
-                "all leases were extended by the time without a leader"
-            );
-            self.parts.clock.forgive(without);
+    /// Extends all leases by a time without a leader, if that was longer than it takes to replace one.
+    fn forgive(&self, outage: Duration) {
+        if outage > 2 * self.parts.peers.timing().election {
+            let ms = outage.as_millis();
+            tracing::info!(ms, "all leases were extended by the time without a leader");
+            self.parts.clock.forgive(outage);
         }
-        leadership.leader == self.parts.raft.own_id()
     }
 
     /// Ends a batch of expired leases. Returns whether this member led all the time. Leases that could not be ended are
@@ -86,7 +87,7 @@ impl Leases {
         // that serves clients and watchers, so batches slow down while that thread is busy.
         let Ok(Some(view)) = self.confirm(leadership).await else {
             tracing::debug!("leases are not ended: leadership was not confirmed");
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(self.parts.peers.timing().heartbeat).await;
             return false;
         };
         let mut overdue = self.parts.clock.take_overdue(pace.leases());

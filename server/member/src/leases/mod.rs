@@ -1,7 +1,7 @@
 //! Serves leases. Only the leader renews them and looks them up, whichever member a client asks.
 //!
-//! A member that does not lead forwards the request, and repeats it every 50 ms until it gets an answer or the request
-//! times out. This is harmless: renewing a lease twice has the same effect as renewing it once.
+//! A member that does not lead forwards the request, and repeats it until it gets an answer or the request times
+//! out. This is harmless: renewing a lease twice has the same effect as renewing it once.
 
 mod expiry;
 mod pace;
@@ -21,28 +21,19 @@ use kvd_core::view::View;
 use kvd_proto::peer;
 use kvd_proto::peer::lease_time_to_live_reply::Result as Lookup;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::renewals::{Join, Renewed};
 use self::to_leader::Asked;
 use crate::apply::Published;
-use crate::apply::lease_clock::LeaseClock;
+use crate::apply::lease_clock::{LeaseClock, noted};
 use crate::error::Unavailable;
 use crate::fence::Fence;
 use crate::limits::LEASE_RENEWALS_WAITING_MAX;
 use crate::peer::pool::{Peers, within};
 use crate::quorum::reads::ReadRounds;
 use crate::raft::{Leadership, Raft};
-
-/// Pause between two attempts to reach the leader.
-const RETRY: Duration = Duration::from_millis(50);
-
-/// How often to check for a change of leadership that no notification tells of: a leader that falls silent.
-const LOOK: Duration = Duration::from_millis(100);
-
-/// How long a leader may take to apply the committed entries before a request fails. The leader answers only after
-/// that.
-const APPLY_LIMIT: Duration = Duration::from_secs(1);
+use crate::unlogged::Unlogged;
 
 /// The parts of the member that serve leases.
 pub(crate) struct Parts {
@@ -51,11 +42,10 @@ pub(crate) struct Parts {
     pub(crate) published: Published,
     pub(crate) reads: ReadRounds,
     pub(crate) clock: LeaseClock,
+    pub(crate) unlogged: Arc<Unlogged>,
     pub(crate) fence: Fence,
     /// How long a request may take.
     pub(crate) timeout: Duration,
-    /// The longest time without a leader when a lost leader is replaced as usual.
-    pub(crate) outage: Duration,
 }
 
 /// Serves this member's leases.
@@ -127,12 +117,13 @@ impl Leases {
             {
                 return Ok(answer);
             }
-            if Instant::now() + RETRY >= deadline {
+            let retry = self.parts.peers.timing().retry();
+            if Instant::now() + retry >= deadline {
                 let leader = self.parts.raft.leader();
                 return Err(leader.map_or(Unavailable::NoLeader, |_| Unavailable::Timeout));
             }
             // A change of leadership is the usual reason to try again.
-            let _sooner = timeout(RETRY, changes.changed()).await;
+            let _sooner = timeout(retry, changes.changed()).await;
         }
     }
 
@@ -194,7 +185,7 @@ impl Leases {
         let arrived = clock.now();
         loop {
             match clock.standing(id, arrived) {
-                Standing::Due => match self.join(id).await? {
+                Standing::Due => match self.renew_due(leadership, id).await? {
                     Renewed::Granted(seconds) => return Ok(Some(seconds)),
                     Renewed::NotLeading => return Ok(None),
                     Renewed::Overdue => {}
@@ -219,6 +210,24 @@ impl Leases {
                     }
                 }
             }
+        }
+    }
+
+    /// Renews a lease by an entry. If the disks keep that waiting, a quorum's memory stands in for the log.
+    async fn renew_due(&self, leadership: Leadership, id: LeaseId) -> Result<Renewed, Unavailable> {
+        let Parts { peers, published, clock, unlogged, .. } = &self.parts;
+        let without_log = async {
+            sleep(peers.timing().brief()).await;
+            unlogged.is_understood().then_some(())?;
+            self.confirm(leadership).await.ok()??;
+            let granted =
+                clock.renew_unlogged(id).filter(|_| noted(&published.view(), id).is_none())?;
+            unlogged.confirm_renewal(leadership).await.map(|()| granted)
+        };
+        tokio::select! {
+            biased;
+            renewed = self.join(id) => renewed,
+            Some(granted) = Box::pin(without_log) => Ok(Renewed::Granted(granted)),
         }
     }
 
@@ -247,28 +256,29 @@ impl Leases {
         }
     }
 
-    /// Has a majority confirm this leadership, and waits until this member has applied every write acknowledged before;
-    /// `None` if the leadership is over.
+    /// Has a majority confirm this leadership, and waits until this member has applied every write acknowledged before,
+    /// and its deadlines allow for all renewals of earlier leaders; `None` if the leadership is over.
     async fn confirm(&self, leadership: Leadership) -> Result<Option<View>, Unavailable> {
         let parts = &self.parts;
-        let deadline = Instant::now() + parts.raft.round_timeout();
+        let timing = parts.peers.timing();
+        let deadline = Instant::now() + timing.confirmation();
         let index = match parts.reads.index(deadline).await {
             Ok(index) => index,
             Err(Unavailable::Stopped) => return Err(Unavailable::Stopped),
             Err(_) => return Ok(None),
         };
-        let applied = timeout(APPLY_LIMIT, parts.published.at_least(index)).await;
-        let view = applied.map_err(|_elapsed| Unavailable::TimeoutApplied)?;
+        let applied =
+            parts.peers.presence().timeout(timing.hiccup(), parts.published.at_least(index)).await;
+        let view = applied.ok_or(Unavailable::TimeoutApplied)?;
+        let Some(age) = parts.unlogged.settle(leadership).await else { return Ok(None) };
+        parts.clock.allow_for_unlogged(age, &view);
         // The confirmation is valid only if this member leads before and after it, in the same term.
         Ok((parts.raft.own_leadership() == Some(leadership)).then_some(view))
     }
 
     /// Returns when this leadership is over, as far as this member knows.
     async fn lost(&self, leadership: Leadership) {
-        let mut changes = self.parts.raft.leadership_changes();
-        while self.parts.raft.leader() == Some(leadership) {
-            let _sooner = timeout(LOOK, changes.changed()).await;
-        }
+        self.parts.raft.until_lead(|lead| lead.known() != Some(leadership)).await;
     }
 
     fn is_own(&self, leadership: Leadership) -> bool {

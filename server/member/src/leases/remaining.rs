@@ -30,6 +30,7 @@ impl Leases {
         let Ok(Some(view)) = self.confirm(leadership).await else {
             return behind;
         };
+        self.parts.clock.set_noting(&candidates);
         let left = candidates.iter().filter_map(|id| self.parts.clock.left(*id));
         let leases: Vec<Remaining> = left
             .filter(|left| is_off(&view, left))

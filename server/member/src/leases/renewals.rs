@@ -10,9 +10,11 @@ use kvd_core::command::{Command, LeaseRenew, Proposal};
 use kvd_core::ids::LeaseId;
 use kvd_core::outcome::Response;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until};
 
-use super::Leases;
+use super::{Leases, Parts};
+use crate::apply::Published;
+use crate::apply::lease_clock::LeaseClock;
 use crate::error::Unavailable;
 use crate::limits::{LEASE_REMAINING_INTERVAL, LEASE_RENEWALS_PER_ENTRY_MAX};
 
@@ -92,16 +94,35 @@ fn answer(batch: &mut Vec<Join>, of: impl Fn(usize) -> Renewed) {
 /// Writes renewals and notes.
 pub(super) async fn run(leases: Arc<Leases>, mut waiting: mpsc::Receiver<Join>) {
     let mut batch = Vec::new();
-    let mut note = interval(LEASE_REMAINING_INTERVAL);
-    note.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut noted_to = None;
+    let Parts { published, clock, .. } = &leases.parts;
+    let (mut noted_to, mut due) = (None, Instant::now());
+    // It lives as long as the task, because each new one would stay among those that wait for the next entry.
+    let mut noting = Box::pin(until_note(published, clock, due));
     loop {
         tokio::select! {
             // Takes nothing out of the channel unless this branch is chosen.
             _ = waiting.recv_many(&mut batch, LEASE_RENEWALS_PER_ENTRY_MAX) => {
                 leases.renew_all(&mut batch).await;
             }
-            _ = note.tick() => noted_to = leases.note_remaining(noted_to).await,
+            () = &mut noting => {
+                noted_to = leases.note_remaining(noted_to).await;
+                clock.set_noting(&[]);
+                due = Instant::now() + LEASE_REMAINING_INTERVAL;
+                noting.set(until_note(published, clock, due));
+            }
         }
+    }
+}
+
+/// Returns at this time or later, once there is a lease.
+async fn until_note(published: &Published, clock: &LeaseClock, mut due: Instant) {
+    loop {
+        sleep_until(due).await;
+        let applied = published.applied();
+        if clock.next().is_some() {
+            return;
+        }
+        published.at_least(applied.next()).await;
+        due = Instant::now() + LEASE_REMAINING_INTERVAL;
     }
 }

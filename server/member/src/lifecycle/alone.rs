@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use super::error::StartError;
 use super::facts::{Members, Survivors};
 use super::log::durably;
-use crate::limits::{GREETING, LOST_AFTER};
 use crate::peer::pool::Peers;
 use crate::peer_side::PeerSide;
 use crate::raft;
@@ -40,13 +39,15 @@ pub(super) async fn survivors(
 /// A member that does not respond may only be paused for a moment, unless its host refuses connections. One that has
 /// lost its log responds, but cannot be part of a quorum.
 async fn responds(peers: &Peers, id: MemberId, urls: &[String]) -> bool {
-    let end = Instant::now() + LOST_AFTER;
+    peers.look_up(id, urls).await;
+    let timing = peers.timing_to(id);
+    let end = Instant::now() + timing.lost();
     loop {
-        if let Ok(reply) = peers.greet(id, urls, GREETING).await {
-            return !reply.repairs_log;
-        }
-        if Instant::now() >= end || peers.is_gone(id).await {
-            return false;
+        match peers.greet(id, urls).await {
+            Ok(reply) => return !reply.repairs_log,
+            Err(error) if error.is_refused() => return false,
+            Err(_) if Instant::now() >= end => return false,
+            Err(_) => tokio::time::sleep(timing.heartbeat).await,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Fetches the state of another member, for a member whose own state cannot be used.
 
 use futures_util::TryStreamExt as _;
+use futures_util::future::join_all;
 use kvd_core::ids::{ClusterId, Index, MemberId};
 use kvd_core::state::State;
 use kvd_proto::peer::FetchStateRequest;
@@ -8,7 +9,6 @@ use kvd_proto::peer::FetchStateRequest;
 use super::facts::{Members, Search};
 use super::join::members_now;
 use crate::agreement::{self, verdict::contradicted};
-use crate::limits::GREETING;
 use crate::peer::dialer::Dialer;
 use crate::peer::pool::{Lane, Peers};
 use crate::raft::{Installer, SnapshotError};
@@ -43,7 +43,8 @@ impl Fetcher<'_> {
             );
         }
         let others = self.others(search).await;
-        let told = agreement::ask(self.peers, others.clone().into_iter().collect(), GREETING).await;
+        join_all(others.iter().map(|(id, urls)| self.peers.look_up(*id, urls))).await;
+        let told = agreement::ask(self.peers, others.clone().into_iter().collect()).await;
         for (id, urls) in others.iter().filter(|(id, _)| only.is_none_or(|only| only.contains(id)))
         {
             // A wrong state must not spread.
@@ -59,14 +60,14 @@ impl Fetcher<'_> {
                 Err(error) => error,
             };
             // Every peer says so from now on, so asking the others is of no use.
-            if self.peers.greet(*id, urls, GREETING).await.is_ok_and(|reply| reply.removed) {
+            if self.peers.greet(*id, urls).await.is_ok_and(|reply| reply.removed) {
                 search.is_removed = true;
                 return None;
             }
             tracing::warn!(member = %id, %error, "no state from this peer");
         }
         search.rounds = search.rounds.saturating_add(1);
-        tokio::time::sleep(GREETING).await;
+        tokio::time::sleep(self.dialer.timing.silence()).await;
         None
     }
 

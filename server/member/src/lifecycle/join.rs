@@ -1,7 +1,6 @@
 //! How a new member learns its ids: from any member of the cluster that it is to join.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::ids::{ClusterId, MemberId};
@@ -12,18 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::error::Misfit;
 use super::facts::Ids;
 use crate::peer::dialer::Dialer;
-use crate::peer::pool::{accepts, stranger, within};
+use crate::peer::pool::{Client, ask_stranger};
 
-/// How long one member may take to answer.
-const ANSWER: Duration = Duration::from_millis(1500);
-
-/// How long a member that does not fit the cluster keeps asking: the members that it asks may learn of it only later.
-const PATIENCE: Duration = Duration::from_secs(3);
-
-/// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(250);
-
-/// The members of the cluster, for a member that starts again, if any of them answers at once. The ids of members that
+/// The members of the cluster, for a member that starts again, if any of them answers. The ids of members that
 /// were added later do not follow from the flags.
 pub async fn members_now(
     dialer: &Dialer,
@@ -83,7 +73,8 @@ pub(super) async fn join(
     own_urls: &[String],
 ) -> Result<Ids, Misfit> {
     let others: Vec<_> = named.values().filter(|urls| !is_same(urls, own_urls)).collect();
-    let end = Instant::now() + PATIENCE;
+    // The members that are asked may learn of this one only later.
+    let end = Instant::now() + dialer.timing.lost();
     loop {
         let replies = join_all(others.iter().map(|urls| ask(dialer, urls))).await;
         // The member that has applied the most entries knows the newest membership.
@@ -93,15 +84,13 @@ pub(super) async fn join(
         if found.is_ok() || Instant::now() >= end {
             return found;
         }
-        sleep(PAUSE).await;
+        sleep(dialer.timing.tick()).await;
     }
 }
 
 async fn ask(dialer: &Dialer, urls: &[String]) -> Option<MembersReply> {
-    if !accepts(dialer, urls).await {
-        return None;
-    }
-    within(ANSWER, stranger(dialer, urls).members(MembersRequest {})).await.ok()
+    let members = |mut client: Client| async move { client.members(MembersRequest {}).await };
+    ask_stranger(dialer, urls, members).await.ok()
 }
 
 /// Finds this member in the reply. If the cluster names a host differently, `place` tells whether two URLs are the

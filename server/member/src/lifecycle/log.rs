@@ -20,8 +20,8 @@ use crate::raft;
 use crate::threads::log_lane::{self, Random};
 use crate::threads::{Threads, probe};
 
-/// Opens the log, and starts its writer and the probe of its device. A log counts as damaged only if two reads say so,
-/// because a bit may also flip on its way from the device.
+/// Opens the log, and starts its writer. A log counts as damaged only if two reads say so, because a
+/// bit may also flip on its way from the device.
 pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Loss>, StartError> {
     let read = || log_lane::open(&world.disk, &world.wal, world.segment_bytes, &world.random);
     let (log, flusher) =
@@ -38,8 +38,8 @@ pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Los
     let delay = Arc::clone(&world.sync_delay);
     log_lane::start(world.threads, &log, flusher, delay, health, world.fatal.clone())
         .map_err(StartError::Thread)?;
-    if world.threads == Threads::Os {
-        probe::start(&world.disk, &world.wal, health, &world.shutdown)
+    if world.threads == Threads::Os && world.wal.is_absolute() {
+        probe::start(Arc::clone(&world.disk), health.clone(), world.shutdown.clone())
             .map_err(StartError::Thread)?;
     }
     Ok(Ok(log))

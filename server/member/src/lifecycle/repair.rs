@@ -16,7 +16,6 @@ use tokio::time::{sleep, timeout};
 use super::facts::{Members, Wait};
 use super::join::members_now;
 use super::roll_call;
-use crate::limits::REPAIR_RETRY;
 use crate::peer::dialer::Dialer;
 use crate::peer::identity::Identity;
 use crate::peer::pool::{Lane, Peers, within};
@@ -109,11 +108,11 @@ impl Caller<'_> {
         let mut commits: FuturesUnordered<_> = others
             .map(async |id| {
                 while self.propose(*id, members).await.is_none() {
-                    sleep(REPAIR_RETRY / 40).await;
+                    sleep(self.dialer.timing.retry()).await;
                 }
             })
             .collect();
-        let _none_yet = timeout(REPAIR_RETRY, commits.next()).await;
+        let _none_yet = timeout(self.dialer.timing.call(), commits.next()).await;
     }
 
     /// Proposes an entry that changes nothing. Only a leader commits it.

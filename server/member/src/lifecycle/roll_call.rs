@@ -6,7 +6,6 @@ use kvd_proto::peer::{self, HelloReply};
 use kvd_storage::log::RaftLog;
 
 use super::facts::{Members, RollCall};
-use crate::limits::GREETING;
 use crate::peer::identity::Identity;
 use crate::peer::pool::Peers;
 use crate::peer::wire::from_log_id;
@@ -15,9 +14,8 @@ use crate::raft;
 /// The responses of these members. One that is silent now, but knew another member under this one's id, refuses this
 /// member later, and is refused by it.
 pub(super) async fn greet(peers: &Peers, members: &Members) -> Vec<(MemberId, HelloReply)> {
-    let greetings = members
-        .iter()
-        .map(async |(id, urls)| Some((*id, peers.greet(*id, urls, GREETING).await.ok()?)));
+    let greetings =
+        members.iter().map(async |(id, urls)| Some((*id, peers.greet(*id, urls).await.ok()?)));
     join_all(greetings).await.into_iter().flatten().collect()
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind::StorageFull;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use kvd_core::checkpoint::CheckpointStore as _;
@@ -26,7 +25,7 @@ use crate::config::{MemberConfig, World};
 use crate::fatal::Restart;
 use crate::fence::Fence;
 use crate::health::Health;
-use crate::limits::{MARKER_RETRY, REPAIR_RETRY, SMALL_FILE_BYTES};
+use crate::limits::SMALL_FILE_BYTES;
 use crate::node::{Node, Parts};
 use crate::peer::identity::Identity;
 use crate::peer::pool::Peers;
@@ -76,7 +75,9 @@ pub fn open(
         checked.map_err(|excess| StartError::Flag(flag, excess))?;
     }
     let own = Identity { cluster_id: ids.cluster_id, member_id: ids.member_id, incarnation };
-    let health = Health::new(world.space.clone(), Duration::from_millis(config.limits.election_ms));
+    let peers =
+        Peers::new(own, config.peer_urls.clone(), world.dialer.clone(), world.meters.peers.clone());
+    let health = Health::new(world.space.clone(), config.limits.timing(), peers.presence().clone());
     let log = match facts.unopened.take() {
         None => log::open(&world, &health)?,
         Some(loss) => Err(loss),
@@ -93,11 +94,9 @@ pub fn open(
     });
     facts.state = state_facts(&state, &world, own)?;
 
-    let readers = ReaderPool::start(world.threads).map_err(StartError::Thread)?;
+    let readers = ReaderPool::new(world.threads);
     let fence = Fence::new();
     let sender = SnapshotSender::new(readers.clone(), SNAPSHOT_BYTES_PER_SECOND, fence.clone());
-    let peers =
-        Peers::new(own, config.peer_urls.clone(), world.dialer.clone(), world.meters.peers.clone());
     let peer_side = Arc::new(PeerSide::new(peer_side::Parts {
         own,
         process: log_lane::draw(&world.random).max(1),
@@ -323,7 +322,7 @@ impl Starting {
                     if self.status.send_replace(NO_SPACE.to_owned()) != NO_SPACE {
                         tracing::warn!(directory = %root.display(), "{NO_SPACE}");
                     }
-                    self.pause(MARKER_RETRY).await?;
+                    self.pause().await?;
                 }
                 written => break written?,
             }
@@ -332,8 +331,9 @@ impl Starting {
         Ok(())
     }
 
-    /// Waits, unless the member is told to stop.
-    async fn pause(&self, time: Duration) -> Result<(), StartError> {
+    /// Waits for an election timeout, unless the member is told to stop.
+    async fn pause(&self) -> Result<(), StartError> {
+        let time = self.config.limits.timing().election;
         let stop = tokio::time::timeout(time, self.world.shutdown.begun()).await;
         if stop.is_ok() { Err(StartError::Stopped) } else { Ok(()) }
     }
@@ -355,7 +355,7 @@ impl Starting {
         self.facts.outdated = releases::outdated(&self.peers, self.own.member_id, &wait.members);
         let Err(hindrance) = called else { return Ok(()) };
         self.log_hindrance(&hindrance);
-        self.pause(REPAIR_RETRY).await
+        self.pause().await
     }
 
     async fn begin_log(&mut self) -> Result<(), StartError> {

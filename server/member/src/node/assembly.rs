@@ -1,8 +1,6 @@
 //! Assembles the running member: the applier, consensus, the parts that serve requests, and the tasks.
 
-use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
 use kvd_core::ids::{Index, LogId};
@@ -35,12 +33,13 @@ use crate::quorum::forward::Forwarder;
 use crate::quorum::members::MemberChanges;
 use crate::quorum::propose::Proposer;
 use crate::quorum::reads::ReadRounds;
-use crate::raft::{self, Checkpoints, ConsensusError, Installer, Raft, RaftConfig, SnapshotSender};
+use crate::raft::{self, Checkpoints, ConsensusError, Installer, Raft, SnapshotSender};
 use crate::refusals::Refusals;
 use crate::request::Requests;
 use crate::tasks::{Queues, Tasks, Upkeep};
 use crate::threads::ReaderPool;
 use crate::threads::checkpoint_lane::CheckpointLane;
+use crate::unlogged::Unlogged;
 use crate::watch::Watches;
 
 /// How many durable checkpoints may wait to be followed up; one is in flight at most.
@@ -55,9 +54,6 @@ pub enum AssemblyError {
     /// Consensus cannot be recovered.
     #[error("consensus cannot start: {0}")]
     Raft(#[from] ConsensusError),
-    /// A thread could not be started.
-    #[error("cannot start a thread: {0}")]
-    Thread(#[from] io::Error),
 }
 
 /// The parts of a member that exist before its state is open, and the decisions of its start.
@@ -112,18 +108,18 @@ impl<'a> Parts<'a> {
         );
         lane.record_waits(self.health.disk_watch());
         lane.follow(&self.log);
-        lane.replace(world.stores.live())?;
+        lane.replace(world.stores.live());
         let has_state = state.view().members().present.contains_key(&self.own.member_id);
         let applying = self.start_applying(state, lane.clone())?;
         let applier = applying.applier.clone();
         self.peer_side.serve_state(applier.clone());
         self.peers.insist_on(directory(applier.published()));
-        let checkpoints =
+        let store_changes =
             tasks.start_before_consensus(applier, applying.checkpoints.clone(), became_durable);
 
         let turns = installer.turns();
         let raft = self.build_consensus(&applying, installer.with_lane(lane)).await?;
-        let (handles, queues) = self.connect(raft.clone(), applying)?;
+        let (handles, queues) = self.connect(raft.clone(), applying);
         if has_state || has_started(&handles.cluster.view(), self.own.member_id) {
             handles.availability.note_first_state();
         }
@@ -135,7 +131,6 @@ impl<'a> Parts<'a> {
             changes: Arc::clone(&handles.changes),
             leases: Arc::clone(&handles.leases),
             inquiries: inquiries.clone(),
-            hashes_timeout: config.limits.state_compare_interval,
         });
         raft.run();
         if self.founds {
@@ -144,15 +139,15 @@ impl<'a> Parts<'a> {
 
         let (defragment, defragments) = mpsc::channel(RECLAIM_ASKED_MAX);
         let requests = Requests::new(&handles, defragment, self.went_on_alone);
-        let aside = ReaderPool::start_aside(world.threads)?;
-        let upkeep = Upkeep { checkpoints, defragments, aside, turns, founds: self.founds };
+        let aside = ReaderPool::aside(world.threads);
+        let upkeep = Upkeep { store_changes, defragments, aside, turns, founds: self.founds };
         tasks.start_upkeep(&handles, &requests, upkeep);
         let stopped = Shutdown::new();
         tokio::spawn(tasks.supervise(world.shutdown.clone(), stopped.clone(), world.fatal.clone()));
         Ok(Node {
             limits: config.limits.clone(),
             traces: world.traces.clone(),
-            monitor: Monitor::new(&handles)?,
+            monitor: Monitor::new(&handles),
             budgets: handles.budgets,
             cluster: handles.cluster,
             availability: handles.availability,
@@ -170,7 +165,7 @@ impl<'a> Parts<'a> {
         let Self { config, world, .. } = self;
         let limits = &config.limits;
         let budgets = Arc::new(Budgets::new(limits.answer_bytes_max, limits.request_timeout()));
-        let clock = LeaseClock::new(Duration::from_millis(limits.election_ms));
+        let clock = LeaseClock::new(limits.timing().election);
         let followers = Followers {
             leases: clock.clone(),
             samples: Samples::new(limits.state_sample_entries),
@@ -183,7 +178,7 @@ impl<'a> Parts<'a> {
         let rhythm = Rhythm { entries_max: config.snapshot_count, member: self.own.member_id };
         let fatal = world.fatal.clone();
         let fatal = Box::new(move |reason| fatal.raise(reason));
-        let applier = Applier::start(world.threads, state, send, rhythm, fatal, followers)?;
+        let applier = Applier::start(world.threads, state, send, rhythm, fatal, followers);
         let checkpoints = Checkpoints::new(world.stores.live().meta()?);
         Ok(Applying { applier, checkpoints, clock, budgets })
     }
@@ -194,11 +189,7 @@ impl<'a> Parts<'a> {
         installer: Installer,
     ) -> Result<Raft, ConsensusError> {
         let parts = raft::Parts {
-            config: RaftConfig {
-                member_id: self.own.member_id,
-                heartbeat_ms: self.config.limits.heartbeat_ms,
-                election_ms: self.config.limits.election_ms,
-            },
+            own: self.own.member_id,
             log: self.log.clone(),
             applier: applying.applier.clone(),
             checkpoints: applying.checkpoints.clone(),
@@ -217,12 +208,13 @@ impl<'a> Parts<'a> {
     }
 
     /// Builds the parts that serve requests by consensus and state.
-    fn connect(&self, raft: Raft, applying: Applying) -> io::Result<(Handles<'a>, Queues)> {
+    fn connect(&self, raft: Raft, applying: Applying) -> (Handles<'a>, Queues) {
         let Self { config, world, .. } = *self;
         let Applying { applier, checkpoints, clock, budgets } = applying;
         let published = applier.published().clone();
         let handovers = Handovers::new(handover::Parts {
             raft: raft.clone(),
+            peers: self.peers.clone(),
             published: published.clone(),
             health: self.health.clone(),
             fence: self.fence.clone(),
@@ -230,7 +222,8 @@ impl<'a> Parts<'a> {
             avoids: config.avoids_leadership,
         });
         let peers = self.peers.clone();
-        let cluster = Cluster { raft, peers, published: published.clone(), handovers };
+        let unlogged = Arc::new(Unlogged::new(raft.clone(), peers.clone()));
+        let cluster = Cluster { raft, peers, published: published.clone(), handovers, unlogged };
         let refusals = Refusals::default();
         let (forwarder, proposals) =
             Forwarder::new(cluster.clone(), &config.limits, refusals.clone());
@@ -243,13 +236,13 @@ impl<'a> Parts<'a> {
             clock,
             fence: self.fence.clone(),
             timeout: config.limits.request_timeout(),
-            outage: Duration::from_millis(2 * config.limits.election_ms),
+            unlogged: Arc::clone(&cluster.unlogged),
         });
         // Watches have readers of their own, so that they do not wait behind large reads.
         let watches = Watches::new(
             applier.feed().clone(),
             published,
-            ReaderPool::start(world.threads)?,
+            ReaderPool::new(world.threads),
             world.meters.watches.clone(),
             &budgets,
             config.limits.ends_watches,
@@ -261,6 +254,7 @@ impl<'a> Parts<'a> {
             availability: Arc::new(Availability::new(
                 self.fence.clone(),
                 self.health.clone(),
+                self.peers.presence().clone(),
                 self.founds,
             )),
             health: self.health.clone(),
@@ -281,14 +275,14 @@ impl<'a> Parts<'a> {
             leases,
             watches: Arc::new(watches),
             budgets,
-            readers: ReaderPool::start(world.threads)?,
-            scanners: ReaderPool::start(world.threads)?,
+            readers: ReaderPool::new(world.threads),
+            scanners: ReaderPool::new(world.threads),
             // The replay of the log may make a checkpoint, so the first purge can come before the backups begin.
             journaled: watch::Sender::new(Index(if config.writes_backups { 0 } else { u64::MAX })),
             odd_members: watch::Sender::default(),
             leader_changes: Counter::default(),
         };
-        Ok((handles, Queues { proposals, reads, renewals_to_leader, renewals }))
+        (handles, Queues { proposals, reads, renewals_to_leader, renewals })
     }
 }
 

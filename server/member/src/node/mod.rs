@@ -3,13 +3,13 @@
 mod assembly;
 mod status;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::{MemberId, Revision};
 use kvd_core::state::State;
-use kvd_core::view::StateHash;
+use kvd_core::view::{StateHash, View};
 use kvd_telemetry::traces::Traces;
 use tokio::sync::watch;
 
@@ -138,7 +138,7 @@ impl Node {
         self.monitor.is_disk_nearly_full()
     }
 
-    /// The leader, if this member heard from it within an election timeout.
+    /// The leader, while this member hears from it.
     pub fn leader(&self) -> Option<MemberId> {
         self.cluster.leader()
     }
@@ -156,6 +156,19 @@ impl Node {
     /// Why leadership has moved, and which members are sick.
     pub fn handovers(&self) -> Record {
         self.cluster.handovers.record()
+    }
+
+    /// For each other member, whether it responds to this one, from a distance that the flags allow.
+    pub fn reachable(&self) -> BTreeMap<MemberId, bool> {
+        self.cluster.peers.reachable()
+    }
+
+    /// Returns once the store has another revision than this one.
+    pub async fn changed_since(&self, revision: Revision) {
+        let next = |view: View| (view.revision() == revision).then(|| view.at().index.next());
+        while let Some(index) = next(self.cluster.view()) {
+            self.cluster.published.at_least(index).await;
+        }
     }
 
     /// The store's revision, as this member has applied it.
@@ -181,7 +194,7 @@ impl Node {
 
     /// Testing only: the state, for tests that compare members from outside.
     #[cfg(any(test, feature = "testing"))]
-    pub fn applied_state(&self) -> kvd_core::view::View {
+    pub fn applied_state(&self) -> View {
         self.cluster.view()
     }
 

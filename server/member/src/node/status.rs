@@ -1,7 +1,6 @@
 //! The status of a member, for the Status call, metrics and health probes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,12 +20,13 @@ use crate::availability::Availability;
 use crate::cluster::Cluster;
 use crate::error::Unavailable;
 use crate::handles::Handles;
-use crate::limits::{QUOTA_WARNING_PERCENT, SIZE_WAIT};
+use crate::limits::QUOTA_WARNING_PERCENT;
 use crate::quorum::propose::Proposer;
 use crate::raft::{Checkpoints, SnapshotSender};
 use crate::request::Quota;
 use crate::stores::Stores;
 use crate::threads::ReaderPool;
+use crate::timing::STALL_MIN;
 use crate::watch::{Counts as WatchCounts, Watches};
 
 /// The parts of a response header besides the revision: the cluster, the member that answers, and its term.
@@ -47,8 +47,7 @@ pub struct Status {
     pub header: Header,
     /// Where this member runs, if it was configured.
     pub topology: Option<Topology>,
-    /// The leader, if this member heard from it within an election timeout. openraft alone would still name a leader
-    /// that died.
+    /// The leader, while this member hears from it.
     pub leader: Option<MemberId>,
     /// The cluster's committed index, as this member knows it.
     pub committed: Index,
@@ -133,8 +132,8 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(handles: &Handles<'_>) -> io::Result<Self> {
-        Ok(Self {
+    pub(super) fn new(handles: &Handles<'_>) -> Self {
+        Self {
             cluster_id: handles.own.cluster_id,
             topology: handles.config.topology,
             quota_bytes: handles.config.limits.quota_bytes,
@@ -145,13 +144,13 @@ impl Monitor {
             snapshots: handles.snapshots.clone(),
             stores: Arc::clone(&handles.world.stores),
             store_bytes: Arc::default(),
-            measurer: ReaderPool::start_single(handles.world.threads, "status")?,
+            measurer: ReaderPool::of(handles.world.threads, "status", 1, 0),
             quota: Quota::new(handles),
             proposer: Arc::clone(&handles.proposer),
             watches: Arc::clone(&handles.watches),
             odd_members: handles.odd_members.subscribe(),
             leader_changes: handles.leader_changes.clone(),
-        })
+        }
     }
 
     /// Measures the live store. Listing its files blocks on a stalled disk.
@@ -159,7 +158,7 @@ impl Monitor {
         let (stores, bytes) = (Arc::clone(&self.stores), Arc::clone(&self.store_bytes));
         let measure =
             move || bytes.store(stores.live().size_bytes().unwrap_or(0), Ordering::Relaxed);
-        let _as_before = tokio::time::timeout(SIZE_WAIT, self.measurer.run(measure)).await;
+        let _as_before = tokio::time::timeout(STALL_MIN, self.measurer.run(measure)).await;
     }
 
     pub(super) fn header(&self) -> Header {

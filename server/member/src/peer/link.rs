@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 use super::frames::Frames;
 use super::pool::{CallError, Client, Lane, Peers};
 use super::upgrade::{APPENDS, PROPOSALS, READS, RENEWALS, REPORTS};
-use crate::limits::{APPENDS_UNDER_WAY_MAX, PEER_CONNECT_TIMEOUT};
+use crate::limits::APPENDS_UNDER_WAY_MAX;
 
 /// An open link for requests of the type `Q`.
 pub(crate) struct Link<Q: Linked> {
@@ -49,7 +49,7 @@ impl<Q: Linked> Link<Q> {
         if let Some(frames) = frames {
             return Ok(Self { transport: Transport::Frames(frames), severed });
         }
-        peers.ask(to, urls, PEER_CONNECT_TIMEOUT).await?;
+        peers.ask(to, urls).await?;
         peers.check_release(to)?;
         let callee = Callee { peers: peers.clone(), id: to, client: peers.client(to, urls, lane) };
         // `reply` empties the queue. Only appends are sent several times in a row without it.

@@ -2,6 +2,7 @@
 //! behind a snapshot, nor heartbeats behind entries.
 
 mod address;
+pub(crate) mod contact;
 pub(crate) mod dialer;
 pub mod frames;
 pub(crate) mod identity;
@@ -9,5 +10,6 @@ pub(crate) mod line;
 pub(crate) mod link;
 pub(crate) mod pool;
 mod suspicion;
+pub(crate) mod table;
 pub mod upgrade;
 pub(crate) mod wire;

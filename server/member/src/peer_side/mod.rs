@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use kvd_core::command::Membership;
-use kvd_core::ids::{Incarnation, Index, MemberId};
+use kvd_core::ids::{ClusterId, Incarnation, Index, MemberId};
 use kvd_core::mutants::{Mutant, active};
-use kvd_core::tables::Member;
+use kvd_core::tables::{Member, Members};
 use kvd_proto::members::ProgressReply;
 use kvd_proto::peer;
 use kvd_storage::log::RaftLog;
@@ -82,8 +82,6 @@ pub(crate) struct Running {
     pub(crate) changes: Arc<MemberChanges>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) inquiries: Inquiries,
-    /// How long the other members may take to report their state hashes before this member accepts a snapshot.
-    pub(crate) hashes_timeout: Duration,
 }
 
 impl PeerSide {
@@ -136,10 +134,10 @@ impl PeerSide {
         }
     }
 
-    /// Notes that a member closed its stream of entries or heartbeats.
-    pub fn hang_up(&self, member: MemberId) {
+    /// Notes that a member closed its stream of entries or heartbeats. Its process may have ended.
+    pub fn hang_up(&self) {
         if let Some(running) = self.running.get() {
-            running.cluster.raft.hang_up(member);
+            running.cluster.peers.hurry();
         }
     }
 
@@ -279,14 +277,12 @@ impl PeerSide {
     }
 
     /// Takes another member's report, and responds with this member's.
-    pub fn exchange(
-        &self,
-        caller: MemberId,
-        report: &peer::Report,
-    ) -> Result<peer::Report, Status> {
-        let handovers = &self.running()?.cluster.handovers;
-        handovers.note_call(caller, report);
-        Ok(handovers.report())
+    pub fn exchange(&self, caller: MemberId, report: peer::Report) -> Result<peer::Report, Status> {
+        let cluster = &self.running()?.cluster;
+        cluster.note_report(caller, &report);
+        cluster.peers.note_call(caller, report);
+        let known_incarnation = Some(self.known(caller).map_or(0, |incarnation| incarnation.0));
+        Ok(peer::Report { known_incarnation, ..cluster.report() })
     }
 
     /// Serves proposals that a follower forwards.
@@ -322,6 +318,13 @@ impl PeerSide {
         let members = view.members().present.iter().map(info).collect();
         let (cluster_id, applied) = (self.parts.own.cluster_id.0, view.at().index.0);
         Ok(peer::MembersReply { cluster_id, members, applied })
+    }
+
+    /// The cluster's id and its members, for programs that find the client URLs through a peer URL.
+    pub fn member_list(&self) -> Result<(ClusterId, Members), Status> {
+        self.check_fence()?;
+        let view = self.state.get().ok_or_else(starting)?.published().view();
+        Ok((self.parts.own.cluster_id, view.members().clone()))
     }
 
     /// Tells a follower how much of the log each member has.
@@ -412,9 +415,7 @@ impl PeerSide {
         let peers = &running.cluster.peers;
         let own = self.parts.own.member_id;
         let nodes = members.nodes.clone();
-        let told =
-            agreement::hear(peers, own, nodes, applier, &self.parts.fence, running.hashes_timeout)
-                .await;
+        let told = agreement::hear(peers, own, nodes, applier, &self.parts.fence).await;
         if !told.contains_key(&leader) {
             return Err(Status::unavailable(format!(
                 "{leader} does not answer with its state hashes"
@@ -467,12 +468,12 @@ impl PeerSide {
         if disk.space() == Level::Critical {
             return Err(Status::unavailable("this member's device is full"));
         }
-        self.check_stall(disk.log.running())
+        self.check_stall(disk.log_stalled())
     }
 
     /// Refuses after a wait for the disk that is longer than the leader's timeout.
     fn check_stall(&self, waited: Duration) -> Result<(), Status> {
-        if waited >= 2 * self.parts.health.stall_limit() {
+        if waited >= self.parts.health.timing().election {
             return Err(Status::unavailable("this member's device is stalled"));
         }
         Ok(())
@@ -498,7 +499,10 @@ impl PeerSide {
     }
 
     fn running(&self) -> Result<&Running, Status> {
-        self.running.get().ok_or_else(starting)
+        self.running.get().ok_or_else(|| match self.repairs_log.load(Ordering::Relaxed) {
+            true => Status::unavailable("the member repairs its log"),
+            false => starting(),
+        })
     }
 
     /// The incarnation that a member published, which identifies its data directory.

@@ -1,16 +1,11 @@
 //! Attempts to have the leader apply something: their outcomes, and when they are repeated.
 
-use std::time::Duration;
-
 use kvd_core::outcome::Applied;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cluster::Cluster;
 use crate::error::Unavailable;
 use crate::raft::{Leadership, WriteError};
-
-/// Pause before a proposal that no log has is tried again, unless leadership changes sooner.
-const RETRY: Duration = Duration::from_millis(10);
 
 /// The outcome of one attempt.
 #[expect(clippy::large_enum_variant, reason = "almost every attempt is applied")]
@@ -57,9 +52,10 @@ pub(super) async fn until_applied<A: Future<Output = Attempt>>(
         }
         // A change of leadership is the usual reason to try again; the timeout covers other reasons.
         let changes = changes.get_or_insert_with(|| cluster.raft.leadership_changes());
-        let _sooner = Box::pin(timeout(RETRY, changes.changed())).await;
+        let retry = cluster.peers.timing().retry();
+        let _sooner = Box::pin(timeout(retry, changes.changed())).await;
         // This check comes last: an attempt without enough time left would be reported as one that a log may have.
-        if Instant::now() + RETRY >= deadline {
+        if Instant::now() + retry >= deadline {
             return Err(Unavailable::DeadlineExceeded);
         }
     }

@@ -44,10 +44,6 @@ struct ToLeader {
     throttle: Arc<Throttle>,
     /// How long to wait for an answer.
     timeout: Duration,
-    /// How long to wait for the old leader's answer once another member leads; it still answers if it handed leadership
-    /// over. Without this limit, a write whose leader fell silent would wait for its whole timeout, although its
-    /// outcome is unknown either way.
-    last_word: Duration,
 }
 
 /// Forwards what this member's clients propose.
@@ -72,7 +68,6 @@ impl Forwarder {
         refusals: Refusals,
     ) -> (Self, BoxFuture<'static, ()>) {
         let Cluster { raft, peers, published, .. } = cluster;
-        let last_word = Duration::from_millis(limits.election_ms / 10);
         let rates = Arc::new(Rates::new(refusals));
         let to_leader = ToLeader {
             raft,
@@ -81,7 +76,6 @@ impl Forwarder {
             rates,
             throttle: Arc::new(Throttle::new(WRITE_WINDOW_MIN)),
             timeout: limits.request_timeout(),
-            last_word,
         };
         let (queue, handed) = mpsc::channel(FORWARD_PROPOSALS_MAX);
         (Self { to_leader: to_leader.clone(), queue }, Box::pin(gather(to_leader, handed)))
@@ -118,7 +112,7 @@ impl Forwarder {
         let answer = tokio::select! {
             biased;
             answer = within(to_leader.timeout, leader.change_members(request)) => answer,
-            () = to_leader.raft.superseded(leadership, to_leader.last_word) => return Attempt::Unknown,
+            _ = to_leader.raft.superseded(leadership) => return Attempt::Unknown,
         };
         answer.map_or_else(|error| Failed::from(error).into(), from_outcome)
     }
@@ -211,7 +205,8 @@ impl ToLeader {
     /// Takes unknown outcomes from this member's own log. It shows a proposal's absence only under a new leader, so this
     /// waits for as long as an election may take.
     async fn look_up(&self, attempts: &mut [Attempt], mut receipt: Receipt) {
-        let deadline = Instant::now() + 2 * self.raft.round_timeout();
+        let timing = self.peers.timing();
+        let deadline = Instant::now() + timing.silence() + timing.handover();
         for (at, attempt) in attempts.iter_mut().enumerate() {
             if matches!(attempt, Attempt::Unknown)
                 && let Ok(fate) = timeout_at(deadline, receipt.fate(at)).await

@@ -1,8 +1,10 @@
 //! Changes of the cluster's membership, planned by the leader. Each change is one entry, and a new voter votes only
 //! once it has caught up: a voter that must agree before it has started would block the cluster for ever.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use kvd_core::excess::check_members;
 use kvd_core::ids::MemberId;
 use kvd_core::members::{MemberChange, Refused, Rules};
@@ -24,9 +26,6 @@ use crate::error::{RequestError, Unavailable};
 use crate::handover;
 use crate::raft::HandoverError;
 
-/// Pause before a leader checks again whether enough members answer.
-const RETRY: Duration = Duration::from_millis(100);
-
 /// Changes the membership for this member's clients, and for the other members' clients when this member leads.
 pub(crate) struct MemberChanges {
     cluster: Cluster,
@@ -42,24 +41,42 @@ impl MemberChanges {
     }
 
     /// Has the leader make a change, and returns the members after it.
+    ///
+    /// An attempt with an unknown outcome is repeated, because no change can be made twice. The members then show
+    /// whether one of the attempts has made it.
     pub(crate) async fn change(&self, change: MemberChange) -> Result<Members, RequestError> {
-        let cluster = &self.cluster;
+        let (cluster, is_in_doubt) = (&self.cluster, AtomicBool::new(false));
         check_members(&cluster.view(), &change)?;
-        let deadline = Instant::now() + self.timeout;
-        let before = cluster.raft.leader();
-        let applied = until_applied(cluster, deadline, || self.attempt(&change)).await?;
-        let leaves = change == MemberChange::Remove(cluster.own_id());
         // The other members send no entries to a removed member, so it never sees the entry.
-        if !leaves {
-            tokio::select! {
-                biased;
-                visible = timeout_at(deadline, cluster.published.visible(applied.log_id.index)) => {
-                    visible.map_err(|_elapsed| timed_out(cluster, before))?;
+        let leaves = change == MemberChange::Remove(cluster.own_id());
+        let is_made =
+            || change.is_made(cluster.view().members()) || leaves && cluster.peers.is_removed();
+        let (was_made, before) = (is_made(), cluster.raft.leader());
+        let deadline = Instant::now() + self.timeout + cluster.peers.timing().handover();
+        let attempt = || async {
+            let attempt = self.attempt(&change).await;
+            let is_unknown = matches!(attempt, Attempt::Unknown);
+            is_in_doubt.fetch_or(is_unknown, Ordering::Relaxed);
+            if is_unknown { Attempt::NotAppended } else { attempt }
+        };
+        let made = async {
+            let applied = until_applied(cluster, deadline, attempt).await?;
+            if !leaves {
+                tokio::select! {
+                    biased;
+                    visible = timeout_at(deadline, cluster.published.visible(applied.log_id.index)) => {
+                        visible.map_err(|_elapsed| timed_out(cluster, before))?;
+                    }
+                    () = cluster.peers.told_removed() => return Err(Unavailable::Stopped.into()),
                 }
-                () = cluster.peers.told_removed() => return Err(Unavailable::Stopped.into()),
             }
+            Ok::<_, RequestError>(applied.outcome?)
+        };
+        match made.await {
+            Err(error) if was_made || !is_in_doubt.load(Ordering::Relaxed) => return Err(error),
+            Err(_) if !is_made() => return Err(Unavailable::TimeoutLeaderFail.into()),
+            _ => {}
         }
-        applied.outcome?;
         let mut members = cluster.view().members().clone();
         if leaves {
             members.present.remove(&cluster.own_id());
@@ -76,13 +93,14 @@ impl MemberChanges {
     }
 
     /// Makes the change, as the leader. A new leader has not heard from every member yet, so if too few seem to answer,
-    /// it checks again for up to an election timeout.
+    /// it checks again for as long as that may take.
     pub(crate) async fn change_here(&self, change: &MemberChange) -> Attempt {
-        let deadline = Instant::now() + self.cluster.raft.round_timeout();
+        let timing = self.cluster.peers.timing();
+        let deadline = Instant::now() + timing.confirmation();
         loop {
             match self.change_once(change).await {
                 Attempt::Refused(Unavailable::Unhealthy) if Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(timing.heartbeat).await;
                 }
                 ended => return ended,
             }
@@ -105,6 +123,10 @@ impl MemberChanges {
         };
         if *change == MemberChange::Remove(self.cluster.own_id()) {
             return self.leave_lead().await;
+        }
+        let spread = self.cluster.raft.own_leadership().map(|it| self.cluster.unlogged.spread(it));
+        if OptionFuture::from(spread).await.flatten().is_none() {
+            return Attempt::NotAppended;
         }
         self.cluster.raft.change_membership(membership, plan).await.into()
     }

@@ -9,7 +9,7 @@ use kvd_proto::members::{MemberProgress, Part, ProgressReply, ProgressRequest, S
 
 use crate::cluster::Cluster;
 use crate::error::Unavailable;
-use crate::peer::pool::within;
+use crate::presence::millis;
 use crate::raft::SnapshotSender;
 
 /// Asks the leader how much of the log each member has.
@@ -23,7 +23,7 @@ pub(crate) async fn ask(
     }
     let request = cluster.peers.request(leader, ProgressRequest {});
     let mut client = cluster.peers.client_of(leader);
-    within(cluster.raft.round_timeout(), client.progress(request)).await.map_err(|error| {
+    cluster.peers.call(leader, client.progress(request)).await.map_err(|error| {
         tracing::debug!(%error, %leader, "the leader did not report the members' progress");
         Unavailable::NoLeader
     })
@@ -47,7 +47,7 @@ pub(crate) fn seen(cluster: &Cluster, snapshots: &SnapshotSender) -> Option<Prog
             name: member.name.clone(),
             part: part(member).into(),
             matched: matched.map_or(0, |index| index.0),
-            silent_ms: silent.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+            silent_ms: silent.map(millis),
             snapshot: transfer.map(|transfer| Snapshot {
                 index: transfer.index.0,
                 sent_bytes: transfer.sent_bytes.load(Ordering::Relaxed),

@@ -214,7 +214,7 @@ impl Proposer {
     pub(crate) async fn finish(&self) {
         let all = self.permit(PROPOSAL_BYTES_IN_FLIGHT_MAX);
         // Without a majority there is no answer, so the wait is limited.
-        let _answered = timeout(self.cluster.raft.round_timeout(), all).await;
+        let _answered = timeout(self.cluster.peers.timing().silence(), all).await;
         self.in_flight.close();
     }
 

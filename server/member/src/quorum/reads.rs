@@ -24,9 +24,6 @@ use crate::raft::Raft;
 /// Readers that may wait for a round to start; more wait to be let in.
 const WAITING_MAX: usize = 65_536;
 
-/// Pause between two failed rounds, so that a dead leader is not asked in a tight loop.
-const RETRY: Duration = Duration::from_millis(20);
-
 /// A read that waits longer for its index counts as slow; etcd asks its leader again after that time.
 const SLOW: Duration = Duration::from_millis(500);
 
@@ -44,7 +41,11 @@ impl ReadRounds {
     pub(crate) fn new(cluster: Cluster, meters: ReadMeters) -> (Self, BoxFuture<'static, ()>) {
         let Cluster { raft, peers, .. } = cluster;
         let (join, waiting) = mpsc::channel(WAITING_MAX);
-        let driver = Driver { raft: raft.clone(), leader: LeaderLink::new(peers.clone()) };
+        let driver = Driver {
+            raft: raft.clone(),
+            peers: peers.clone(),
+            leader: LeaderLink::new(peers.clone()),
+        };
         (Self { join, raft, peers, meters }, Box::pin(driver.run(waiting)))
     }
 
@@ -73,7 +74,7 @@ impl ReadRounds {
                 Ok(Err(stopped)) => return Err(stopped),
                 Err(_elapsed) => return Err(Unavailable::Timeout),
             }
-            let pause = Instant::now() + RETRY;
+            let pause = Instant::now() + self.peers.timing().retry();
             if pause >= deadline {
                 return Err(Unavailable::Timeout);
             }
@@ -92,6 +93,7 @@ impl ReadRounds {
 
 struct Driver {
     raft: Raft,
+    peers: Peers,
     leader: LeaderLink<ReadIndexRequest>,
 }
 
@@ -102,7 +104,7 @@ impl Driver {
             let index = self.read_index().await;
             if active(Mutant::RoundJoinedLate) {
                 // Long enough for writes to be acknowledged in between.
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(self.peers.timing().retry()).await;
                 round.extend(std::iter::from_fn(|| waiting.try_recv().ok()));
             }
             for reader in round.drain(..) {
@@ -114,10 +116,11 @@ impl Driver {
     async fn read_index(&mut self) -> Option<Index> {
         let leadership = self.raft.leader()?;
         // A lost leader does not answer, nor does this member's own consensus while it waits for a stalled disk.
+        let asked = ask(&self.raft, &mut self.leader, leadership.leader);
         tokio::select! {
             biased;
-            index = ask(&self.raft, &mut self.leader, leadership.leader) => index,
-            () = self.raft.superseded(leadership, Duration::ZERO) => None,
+            index = self.peers.presence().timeout(self.peers.timing().confirmation(), asked) => index?,
+            _ = self.raft.superseded(leadership) => None,
         }
     }
 }
@@ -130,7 +133,6 @@ async fn ask(
     if leader == raft.own_id() {
         return raft.read_index().await;
     }
-    let reply = link.ask(leader, ReadIndexRequest { follows: raft.followed() });
-    let reply = tokio::time::timeout(raft.round_timeout(), reply).await.ok()?.ok()?;
+    let reply = link.ask(leader, ReadIndexRequest { follows: raft.followed() }).await.ok()?;
     (reply.index > 0).then_some(Index(reply.index))
 }

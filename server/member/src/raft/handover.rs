@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use kvd_core::ids::{Index, MemberId};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 
-use super::{ConsensusError, LOOK, Leadership, Raft};
+use super::{ConsensusError, Leadership, Raft};
 
 /// Why leadership was not handed over.
 #[derive(Debug, thiserror::Error)]
@@ -65,17 +64,15 @@ impl Raft {
         self.until_acknowledged(leadership, target, || self.last()).await;
         // The writes in flight get their answers, unless the applier hangs.
         let applied = self.applier.published().at_least(self.last());
-        let _in_time = timeout(self.round_timeout() / 10, applied).await.is_ok();
+        let timing = self.peers.timing();
+        let _in_time = timeout(timing.brief() / 2, applied).await.is_ok();
         loop {
             // The offer is repeated, because openraft makes it once, and gives it up if the target's disk is slow.
             if self.own_leadership() == Some(leadership) {
                 let offered = self.inner.trigger().transfer_leader(target.0).await;
                 offered.map_err(ConsensusError::new)?;
             }
-            let superseded = self.superseded(leadership, Duration::ZERO);
-            if timeout(self.round_timeout() / 4, superseded).await.is_ok()
-                && let Some(next) = self.leader()
-            {
+            if let Ok(next) = timeout(timing.brief(), self.superseded(leadership)).await {
                 return Ok(next.leader);
             }
         }
@@ -89,12 +86,14 @@ impl Raft {
         wanted: impl Fn() -> Index,
     ) {
         let mut metrics = self.inner.metrics();
-        while self.own_leadership() == Some(leadership)
-            && self.acknowledged_by(member).is_none_or(|at| at.index < wanted())
-        {
-            if let Ok(Err(_consensus_ended)) = timeout(LOOK, metrics.changed()).await {
-                return;
-            }
+        let acknowledged = async {
+            while self.acknowledged_by(member).is_none_or(|at| at.index < wanted())
+                && metrics.changed().await.is_ok()
+            {}
+        };
+        tokio::select! {
+            () = acknowledged => {}
+            _ = self.until_lead(|lead| lead.known() != Some(leadership)) => {}
         }
     }
 }

@@ -318,7 +318,7 @@ mod tests {
         kvd_storage::log::spawn(flusher, |error| panic!("{error}")).unwrap();
         let entry = |index| LogEntry { log_id: id(index), payload: Bytes::new() };
         log.append((1..=3).map(entry).collect(), Box::new(|result| result.unwrap()));
-        let readers = ReaderPool::start(Threads::Os).unwrap();
+        let readers = ReaderPool::new(Threads::Os);
         (log.clone(), LogStore::new(log, readers, Traces::default()))
     }
 

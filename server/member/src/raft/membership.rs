@@ -11,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, Instant as _};
+use tokio::time::Instant;
 
 use super::types::{self, Payload, PeerNode, TypeConfig};
 use super::{Raft, WriteError};
@@ -44,35 +45,18 @@ impl Raft {
         sorted(answer)
     }
 
-    /// The members that answer this leader, and those with an almost complete log; empty if this member does not lead.
+    /// The members that answer this leader, and those with an almost complete log.
     pub(crate) fn seen(&self) -> Seen {
-        let metrics = self.inner.metrics();
-        let metrics = metrics.borrow_watched();
-        let own = self.config.member_id;
-        let (Some(replication), Some(heartbeat)) = (&metrics.replication, &metrics.heartbeat)
-        else {
-            return Seen::default();
-        };
-        let age_max = Duration::from_millis(self.config.election_ms);
-        let answered = heartbeat
-            .iter()
-            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() <= age_max));
-        let last = metrics.last_log_index.unwrap_or_default();
-        // A learner may vote once it has nine tenths of the leader's log; computed in whole numbers.
-        let in_sync = replication.iter().filter(|(_, matched)| {
-            let part = |index: u64, tenths| index.saturating_mul(tenths);
-            matched.as_ref().is_some_and(|matched| part(matched.index, 10) >= part(last, 9))
-        });
-        let id = |id: &u64| MemberId(*id);
-        let mut seen = Seen {
-            connected: answered.map(|(member, _)| id(member)).collect(),
-            in_sync: in_sync.map(|(member, _)| id(member)).collect(),
-        };
-        // A learner that had everything but no longer answers would, as a voter, cost the others their majority.
-        seen.in_sync.retain(|member| seen.connected.contains(member));
-        seen.connected.insert(own);
-        seen.in_sync.insert(own);
-        seen
+        let (followers, last) = (self.followers(), self.last().0);
+        let responding = followers.iter().filter(|(_, it)| it.responds);
+        // A learner may vote once it has nine tenths of the leader's log. One that no longer answers would, as a voter,
+        // cost the others their majority.
+        let is_in_sync = |at: Index| at.0.saturating_mul(10) >= last.saturating_mul(9);
+        let in_sync = responding.clone().filter(|(_, it)| it.matched.is_some_and(is_in_sync));
+        Seen {
+            connected: responding.map(|(id, _)| *id).chain([self.own]).collect(),
+            in_sync: in_sync.map(|(id, _)| *id).chain([self.own]).collect(),
+        }
     }
 
     /// The peer URLs in the newest membership of the log, committed or not.
@@ -106,11 +90,14 @@ impl Raft {
         else {
             return BTreeMap::new();
         };
-        let others = replication.iter().filter(|(id, _)| **id != self.config.member_id.0);
+        let others = replication.iter().filter(|(id, _)| **id != self.own.0);
         let follower = |(id, matched): (&u64, &Option<types::RaftLogId>)| {
             let matched = matched.as_ref().map(|matched| types::log_id(matched).index);
-            let answered = heartbeat.get(id).and_then(Option::as_ref);
-            (MemberId(*id), Follower { matched, silent: answered.map(|at| at.elapsed()) })
+            let silent = heartbeat.get(id).and_then(Option::as_ref).map(|at| at.elapsed());
+            let (id, at) = (MemberId(*id), silent.and_then(|it| Instant::now().checked_sub(it)));
+            let limit = self.peers.timing_to(id).unacknowledged();
+            let responds = at.is_some_and(|at| self.peers.presence().ran_since(at) <= limit);
+            (id, Follower { matched, silent, responds })
         };
         others.map(follower).collect()
     }
@@ -123,6 +110,8 @@ pub(crate) struct Follower {
     pub matched: Option<Index>,
     /// Time since its last answer; `None` if it never answered this leader.
     pub silent: Option<Duration>,
+    /// Whether that answer is recent.
+    pub responds: bool,
 }
 
 fn encode(command: Command) -> bytes::Bytes {

@@ -1,8 +1,9 @@
 //! Consensus in kvd's own types. Only this module names openraft.
 
 mod checkpoints;
+mod election;
 mod handover;
-mod last_leader;
+mod lead;
 mod log_store;
 mod membership;
 mod network;
@@ -15,7 +16,6 @@ mod server;
 mod settings;
 mod snapshot;
 mod state_machine;
-mod succession;
 #[cfg(test)]
 mod suite;
 mod tickets;
@@ -26,23 +26,21 @@ mod write;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Arc, Once};
-use std::time::Duration;
 
 use kvd_core::ids::{Index, LogId, MemberId, Term};
 use kvd_telemetry::metrics::LogMeters;
 use kvd_telemetry::traces::Traces;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
-use tokio::sync::watch;
+use tokio::time::Instant;
 
 pub(crate) use self::checkpoints::Checkpoints;
 use self::handover::Admission;
 pub(crate) use self::handover::HandoverError;
-use self::last_leader::LastLeader;
-pub(crate) use self::last_leader::Leadership;
+use self::lead::Leads;
+pub(crate) use self::lead::{Lead, Leadership};
 pub(crate) use self::log_store::LogStore;
-use self::network::{NetworkFactory, Purging};
+use self::network::{Calls, NetworkFactory, Purging};
 pub use self::offline::UnreadableLog;
 pub(crate) use self::offline::{
     alone, ballot, format, is_followed, missed_vote, newest_format, newest_membership, took_part,
@@ -50,7 +48,6 @@ pub(crate) use self::offline::{
 use self::order::Order;
 pub(crate) use self::receipts::{Receipt, Receipts};
 pub(crate) use self::server::Incoming;
-pub(crate) use self::settings::RaftConfig;
 use self::settings::openraft_config;
 pub(crate) use self::snapshot::{Installer, Sender as SnapshotSender, SnapshotError};
 use self::state_machine::StateMachine;
@@ -65,10 +62,7 @@ use crate::threads::ReaderPool;
 use kvd_net::shutdown::Shutdown;
 
 type Openraft = openraft::Raft<TypeConfig, StateMachine>;
-
-/// How often a task that waits for another leadership checks for it, besides being notified: a member that leads can
-/// confirm that only some time after the change.
-const LOOK: Duration = Duration::from_millis(50);
+type Roles = openraft::metrics::RaftServerMetrics<TypeConfig>;
 
 /// Why consensus does not start, or has stopped. It hides openraft's error, whose kinds make no difference to callers.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +77,7 @@ impl ConsensusError {
 
 /// All that consensus needs to run.
 pub(crate) struct Parts {
-    pub(crate) config: RaftConfig,
+    pub(crate) own: MemberId,
     pub(crate) log: kvd_storage::log::RaftLog,
     pub(crate) free_bytes: crate::config::FreeBytes,
     pub(crate) applier: Applier,
@@ -106,14 +100,17 @@ pub(crate) struct Parts {
 #[derive(Clone)]
 pub(crate) struct Raft {
     inner: Openraft,
-    heard: LastLeader,
+    own: MemberId,
+    peers: Peers,
+    leads: Arc<Leads>,
+    calls: Arc<Calls>,
+    started: Instant,
     admission: Admission,
     receipts: Receipts,
     arrivals: Arrivals,
     installer: Installer,
     applier: Applier,
     purging: Purging,
-    config: RaftConfig,
     /// See [`Parts::electable_from`].
     electable_from: LogId,
     /// Logs only the first refusal of a candidate that lacks this entry.
@@ -125,11 +122,12 @@ pub(crate) struct Raft {
 impl Raft {
     /// Recovers from log and checkpoint. Nothing runs before [`Raft::run`].
     pub(crate) async fn build(parts: Parts) -> Result<Self, ConsensusError> {
-        let config = openraft_config(&parts.config).map_err(ConsensusError::new)?;
+        let config = openraft_config(parts.peers.timing()).map_err(ConsensusError::new)?;
         let purging = Purging::new(parts.log.clone(), parts.free_bytes);
+        let calls = Arc::new(Calls::default());
         let network = NetworkFactory {
-            peers: parts.peers,
-            append_timeout: Duration::from_millis(parts.config.election_ms / 2),
+            peers: parts.peers.clone(),
+            calls: Arc::clone(&calls),
             snapshot_sender: parts.snapshot_sender,
             purging: purging.clone(),
             electable_from: parts.electable_from,
@@ -140,7 +138,7 @@ impl Raft {
             .in_order(order)
             .restarting(parts.fatal);
         let installer = parts.installer.clone();
-        let receipts = Receipts::new(parts.process ^ parts.config.member_id.0);
+        let receipts = Receipts::new(parts.process ^ parts.own.0);
         let state_machine = StateMachine::new(
             parts.applier.clone(),
             parts.checkpoints,
@@ -148,40 +146,32 @@ impl Raft {
             parts.log_meters,
             receipts.clone(),
         );
-        let id = parts.config.member_id.0;
+        let id = parts.own.0;
         let inner = Openraft::build(id, Arc::new(config), network, log_store, state_machine)
             .await
             .map_err(ConsensusError::new)?;
         Ok(Self {
             inner,
-            heard: LastLeader::new(),
+            own: parts.own,
+            peers: parts.peers,
+            leads: Arc::default(),
+            calls,
+            started: Instant::now(),
             admission: Admission::default(),
             receipts,
             arrivals: Arrivals::default(),
             installer,
             applier: parts.applier,
             purging,
-            config: parts.config,
             electable_from: parts.electable_from,
             refusal_told: Arc::new(Once::new()),
             stopping: Shutdown::new(),
         })
     }
 
-    /// Starts to take part in consensus.
+    /// Starts to take part in consensus. [`Self::keep_time`] must run from now on.
     pub(crate) fn run(&self) {
         self.inner.run();
-        tokio::spawn(self.clone().send_heartbeats());
-    }
-
-    /// Sends heartbeats whenever this member leads, until consensus stops.
-    async fn send_heartbeats(self) {
-        let interval = Duration::from_millis(self.config.heartbeat_ms);
-        while tokio::time::timeout(interval, self.stopping.begun()).await.is_err() {
-            if self.inner.trigger().heartbeat().await.is_err() {
-                return;
-            }
-        }
     }
 
     /// Stops taking part. Queued work is lost; durable data stays.
@@ -220,55 +210,22 @@ impl Raft {
 
     /// This member's own leadership, if it leads.
     pub(crate) fn own_leadership(&self) -> Option<Leadership> {
-        self.leader().filter(|leadership| leadership.leader == self.config.member_id)
+        self.leader().filter(|leadership| leadership.leader == self.own)
     }
 
-    /// The leader, as far as this member can confirm it: itself while a majority answered within the lease, else the
-    /// leader heard within an election timeout. openraft alone would also name a leader that died or lost its majority.
+    /// The leader: see [`Lead::Known`].
     pub(crate) fn leader(&self) -> Option<Leadership> {
-        let own = self.config.member_id;
-        let lease = Duration::from_millis(self.config.election_ms);
-        let heard = self.heard.within(lease).filter(|heard| heard.leader != own);
-        let metrics = self.inner.metrics();
-        let metrics = metrics.borrow_watched();
-        let led = Leadership { term: Term(metrics.current_term), leader: own };
-        // The metrics stand still while a former leader waits for its disk.
-        if metrics.state.is_leader() && metrics.vote.committed && heard < Some(led) {
-            let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
-            let acknowledged =
-                metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() <= lease);
-            return (acknowledged || is_alone()).then_some(led);
-        }
-        heard
-    }
-
-    /// For how long this member has known no leader. A task asks often enough to keep that time exact.
-    pub(crate) fn without_leader(&self) -> Option<Duration> {
-        self.heard.missed_for(self.leader().is_some())
+        self.lead().known()
     }
 
     /// This member.
     pub(crate) fn own_id(&self) -> MemberId {
-        self.config.member_id
+        self.own
     }
 
-    /// How long one confirmation of leadership may take.
-    pub(crate) fn round_timeout(&self) -> Duration {
-        Duration::from_millis(self.config.election_ms)
-    }
-
-    /// Notifies when leadership may have changed.
-    pub(crate) fn leadership_changes(&self) -> LeadershipChanges {
-        LeadershipChanges { own: self.inner.server_metrics(), heard: self.heard.changes() }
-    }
-
-    /// Waits until this member knows of a newer leadership than this one, and then for `longer`.
-    pub(crate) async fn superseded(&self, leadership: Leadership, longer: Duration) {
-        let mut changes = self.leadership_changes();
-        while self.leader().is_none_or(|now| now <= leadership) {
-            let _sooner = tokio::time::timeout(LOOK, changes.changed()).await;
-        }
-        tokio::time::sleep(longer).await;
+    /// Waits until this member knows of a newer leadership than this one.
+    pub(crate) async fn superseded(&self, leadership: Leadership) -> Leadership {
+        self.until_lead(|lead| lead.known() > Some(leadership)).await.known().unwrap_or(leadership)
     }
 
     /// This member's term.
@@ -296,11 +253,6 @@ impl Raft {
         purged.map_or(Index(0), |id| types::log_id(&id).index)
     }
 
-    /// Whether this member stands for election when it misses a leader. It votes and accepts entries either way.
-    pub(crate) fn allow_standing(&self, allowed: bool) {
-        self.inner.runtime_config().elect(allowed);
-    }
-
     /// As leader, sends entries to this member at once, though the last attempts failed.
     pub(crate) async fn retry_now(&self, member: MemberId) {
         let _stopped = self.inner.trigger().reset_backoff([member.0]).await;
@@ -318,35 +270,5 @@ impl Raft {
         };
         self.purging.begin(upto + 1);
         self.inner.trigger().purge_log(upto).await.map_err(ConsensusError::new)
-    }
-
-    /// Returns the reason once consensus cannot go on.
-    pub(crate) async fn failed(&self) -> ConsensusError {
-        // These end with consensus, and rarely change. The full metrics would wake this task at each step.
-        let mut roles = self.inner.server_metrics();
-        while roles.changed().await.is_ok() {}
-        let state = self.inner.metrics().borrow_watched().running_state.clone();
-        state.err().map_or_else(|| ConsensusError::new("consensus ended"), ConsensusError::new)
-    }
-}
-
-/// Notifies when leadership may have changed.
-pub(crate) struct LeadershipChanges {
-    own: openraft::alias::WatchReceiverOf<
-        TypeConfig,
-        openraft::metrics::RaftServerMetrics<TypeConfig>,
-    >,
-    heard: watch::Receiver<Option<Leadership>>,
-}
-
-impl LeadershipChanges {
-    /// Returns after the next change.
-    pub(crate) async fn changed(&mut self) {
-        tokio::select! {
-            Ok(()) = self.own.changed() => {}
-            Ok(()) = self.heard.changed() => {}
-            // Consensus has ended, so nothing changes any more. Returning would wake the caller again and again.
-            else => std::future::pending().await,
-        }
     }
 }

@@ -7,7 +7,6 @@ mod pipeline;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
@@ -18,30 +17,29 @@ use kvd_telemetry::metrics::Traffic;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use self::heartbeats::HeartbeatLink;
+pub(super) use self::heartbeats::Calls;
 use super::payload::Malformed;
 use super::server::may_be_elected;
 use super::snapshot::{self, SnapshotData};
 use super::types::{PeerNode, RaftLogId, RaftVote, TypeConfig};
-use super::{SnapshotError, wire};
+use super::wire;
 use crate::config::FreeBytes;
 use crate::limits::{LOG_SLACK_BYTES, log_bytes_max};
 use crate::peer::link::Link;
-use crate::peer::pool::{CallError, Lane, Peers, within};
+use crate::peer::pool::{CallError, Lane, Peers};
 
 /// The outcome of each request. The stream ends after the first one that is not a full success.
 type Answers<'a> = BoxStream<'a, Answer>;
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Makes a client for each member.
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Peers,
-    /// A follower that does not answer an append within this time counts as unreachable.
-    pub(crate) append_timeout: Duration,
+    pub(crate) calls: Arc<Calls>,
     /// Sends snapshots, each transfer at a limited rate.
     pub(crate) snapshot_sender: snapshot::Sender,
     pub(crate) purging: Purging,
@@ -105,13 +103,13 @@ impl NetworkFactory {
             target: MemberId(target),
             urls: node.peer_urls.clone(),
             lane,
-            append_timeout: self.append_timeout,
+            calls: Arc::clone(&self.calls),
             snapshot_sender: self.snapshot_sender.clone(),
             purging: self.purging.clone(),
             electable_from: self.electable_from,
             meters: self.peers.meters().with(MemberId(target)),
             link: None,
-            heartbeats: HeartbeatLink::default(),
+            is_overtaken: false,
         }
     }
 }
@@ -122,14 +120,15 @@ pub(crate) struct Network {
     target: MemberId,
     urls: Vec<String>,
     lane: Lane,
-    append_timeout: Duration,
+    calls: Arc<Calls>,
     snapshot_sender: snapshot::Sender,
     purging: Purging,
     electable_from: LogId,
     meters: Traffic,
-    /// The open link for entries, while no request on it waits for an answer.
+    /// The open link, while no caller waits for an answer on it.
     link: Option<Link<AppendRequest>>,
-    heartbeats: HeartbeatLink,
+    /// Whether the answer to an earlier heartbeat is still to come on that link.
+    is_overtaken: bool,
 }
 
 impl Network {
@@ -140,35 +139,39 @@ impl Network {
         if self.lane != Lane::Heartbeats {
             return self.pipeline(requests);
         }
-        // openraft makes a stream for each heartbeat, and drops it after a timeout.
+        // openraft makes a stream for each heartbeat.
         let answer = async move { Some(self.heartbeat(requests.next().await?).await) };
         stream::once(answer).filter_map(std::future::ready).boxed()
     }
 
-    fn open_link(&self) -> BoxFuture<'static, Result<Link<AppendRequest>, CallError>> {
-        // TCP, TLS and the upgrade to frames take a round trip each.
-        let limit = self.append_timeout * 3 / 2;
-        let (peers, target, urls, lane) =
-            (self.peers.clone(), self.target, self.urls.clone(), self.lane);
-        Box::pin(async move {
-            let opened = tokio::time::timeout(limit, Link::open(&peers, target, &urls, lane)).await;
-            opened.map_err(|_elapsed| CallError::Timeout(limit))?
-        })
+    /// The open link, or a new one.
+    async fn take_link(&mut self) -> Result<Link<AppendRequest>, CallError> {
+        let Self { peers, target, urls, lane, link, .. } = self;
+        match link.take() {
+            Some(link) => Ok(link),
+            None => {
+                let opened = Box::pin(Link::open(peers, *target, urls, *lane));
+                peers.limit(peers.timing_to(*target).call(), opened).await
+            }
+        }
     }
 
     async fn ask_vote(
         &self,
         request: VoteRequest<TypeConfig>,
         pre_vote: bool,
-        limit: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if !may_be_elected(request.last_log_id.as_ref(), self.electable_from) {
             return Err(unreachable("this member lacks entries that it once acknowledged"));
         }
         let message = self.peers.request(self.target, wire::to_vote(&request, pre_vote));
-        let mut client = self.peers.client(self.target, &self.urls, Lane::Heartbeats);
-        let reply = within(limit, client.vote(message)).await.map_err(unreachable)?;
-        wire::from_vote_reply(reply).map_err(malformed)
+        let mut client = self.peers.client(self.target, &self.urls, Lane::Calls);
+        let reply = self.peers.call(self.target, client.vote(message)).await;
+        // The connection may be dead without a sign, and the next election must not wait for it.
+        if let Err(CallError::Timeout(_)) = reply {
+            self.peers.drop_channels(self.target);
+        }
+        wire::from_vote_reply(reply.map_err(unreachable)?).map_err(malformed)
     }
 }
 
@@ -180,11 +183,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Answer {
         let request = stream::once(std::future::ready(request));
         let answer = self.append(request).next().await;
         let none = || Err(unreachable(CallError::Closed));
-        answer.unwrap_or_else(none).map(Into::into)
+        answer.unwrap_or_else(none)
     }
 
     fn stream_append<'s, S>(
@@ -201,17 +204,18 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(request, false, option.soft_ttl()).await
+        let _awaited = self.calls.await_vote();
+        self.ask_vote(request, false).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(request, true, option.soft_ttl()).await
+        self.ask_vote(request, true).await
     }
 
     async fn full_snapshot(
@@ -219,15 +223,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
         vote: RaftVote,
         snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let client = self.peers.client(self.target, &self.urls, Lane::Snapshots);
         let sending = self.snapshot_sender.send(&self.peers, self.target, client, &vote, snapshot);
-        // A receiver that does not read would pin the View, and compaction could not free what the View holds.
-        let limit = option.hard_ttl();
         tokio::select! {
-            sent = tokio::time::timeout(limit, sending) => {
-                let sent = sent.unwrap_or(Err(SnapshotError::Timeout(limit)));
+            sent = sending => {
                 let vote = sent.map_err(|error| StreamingError::Unreachable(
                     Unreachable::from_string(format!("snapshot to member {}: {error}", self.target)),
                 ))?;
@@ -240,12 +241,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = self.peers.request(self.target, wire::to_transfer(&request));
-        let mut client = self.peers.client(self.target, &self.urls, Lane::Heartbeats);
+        let mut client = self.peers.client(self.target, &self.urls, Lane::Calls);
         let call = client.transfer_leader(message);
-        let reply = within(option.soft_ttl(), call).await.map_err(unreachable)?;
+        let reply = self.peers.call(self.target, call).await.map_err(unreachable)?;
         if reply.refused.is_empty() {
             Ok(Ok(()))
         } else {
@@ -256,13 +257,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
 
 /// Reads the reply to a request with the entries after `previous`, up to `last`.
 fn outcome(reply: AppendReply, previous: Option<RaftLogId>, last: Option<RaftLogId>) -> Answer {
-    match wire::from_append_reply(reply).map_err(malformed)? {
-        // Without a previous entry there is nothing that the entries could conflict with.
-        AppendEntriesResponse::Conflict if previous.is_none() => {
-            Err(malformed(Malformed::Missing("previous entry")))
-        }
-        response => Ok(response.into_stream_result(previous, last)),
-    }
+    wire::from_append_reply(reply, previous, last).map_err(malformed)
 }
 
 fn unreachable(error: impl Display) -> RPCError<TypeConfig> {

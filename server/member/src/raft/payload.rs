@@ -6,7 +6,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kvd_core::codec::{self, DecodeError};
-use openraft::errors::MembershipError;
+use openraft::errors::NodeNotFound;
 
 use super::types::{self, Payload};
 
@@ -25,9 +25,9 @@ pub enum Malformed {
     /// The membership cannot be decoded.
     #[error("membership entry: {0}")]
     Membership(DecodeError),
-    /// A voter has no address, or a set of voters is empty.
+    /// A voter has no address.
     #[error(transparent)]
-    Voters(#[from] MembershipError<u64>),
+    Voters(#[from] NodeNotFound<u64>),
 }
 
 /// Encodes a payload.

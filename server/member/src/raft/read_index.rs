@@ -7,11 +7,14 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::FutureExt as _;
+use futures_util::future::{OptionFuture, join};
 use kvd_core::ids::{Index, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer;
 use openraft::ReadPolicy;
 use tokio::sync::oneshot;
+use tokio::task::coop::unconstrained;
 
 use super::types::RaftVote;
 use super::{Raft, types, wire};
@@ -23,11 +26,22 @@ impl Raft {
         if active(Mutant::LeaderAssumed) {
             return Some(self.committed());
         }
-        let linearizer = self.inner.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-        Some(types::log_id(linearizer.read_log_id().log_id()).index)
+        let overtaking = self.calls.overtaking();
+        // Consensus takes its messages in order, so the read's own heartbeat is waiting by then.
+        let overtake = overtaking.map(|overtake| self.inner.external_request(|_| overtake()));
+        let linearizer = self.inner.get_read_linearizer(ReadPolicy::ReadIndex);
+        let (linearizer, _stopped) = join(linearizer, OptionFuture::from(overtake)).await;
+        Some(types::log_id(linearizer.ok()?.read_log_id().log_id()).index)
     }
 
-    /// The same for the readers of another member.
+    /// Sends a heartbeat that no read waits for.
+    pub(super) fn send_heartbeat(&self) {
+        self.calls.note_periodic();
+        // If the queue of consensus is full, it has other messages for the followers, or waits for its disk.
+        unconstrained(self.inner.trigger().heartbeat()).now_or_never();
+    }
+
+    /// [`Self::read_index`] for the readers of another member.
     pub(crate) async fn serve_read_index(
         &self,
         caller: MemberId,
@@ -52,7 +66,7 @@ impl Raft {
     }
 
     /// This member's vote in its log.
-    pub(super) fn stored_vote(&self) -> Option<RaftVote> {
+    fn stored_vote(&self) -> Option<RaftVote> {
         types::from_stored(&self.purging.log().state().vote?).ok()
     }
 

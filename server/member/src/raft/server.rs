@@ -5,7 +5,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvd_core::command::Membership;
-use kvd_core::ids::{LogId, MemberId, Term};
+use kvd_core::ids::LogId;
 use kvd_core::snapshot::{Decoder, Piece};
 use kvd_proto::peer as wire_peer;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 use super::snapshot::SnapshotData;
 use super::state_machine::snapshot_meta;
 use super::types::{self, RaftLogId, RaftVote};
-use super::{Leadership, Raft, wire};
+use super::{Lead, Leadership, Raft, wire};
 
 /// A snapshot that a leader has begun to send.
 pub(crate) struct Incoming {
@@ -59,11 +59,11 @@ impl Raft {
         // The leader is noted on arrival: the answer may wait for this member's disk, and a slow disk must not look
         // like a lost leader.
         if vote.committed && self.inner.metrics().borrow_watched().vote <= vote {
-            self.note_leader(&vote);
+            self.leads.note(Lead::Known, Leadership::from(&vote));
         }
         let response = self.inner.append_entries(request).await.map_err(stopped)?;
-        if !matches!(response, openraft::raft::AppendEntriesResponse::HigherVote(_)) {
-            self.note_leader(&vote);
+        if !matches!(response, Err(openraft::raft::AppendError::HigherVote(_))) {
+            self.leads.note(Lead::Known, Leadership::from(&vote));
         }
         Ok(wire::to_append_reply(&response))
     }
@@ -74,9 +74,8 @@ impl Raft {
         request: wire_peer::VoteRequest,
     ) -> Result<wire_peer::VoteReply, Status> {
         self.ensure_running()?;
-        let pre_vote = request.pre_vote;
-        let request = wire::from_vote(request).map_err(malformed)?;
-        if !may_be_elected(request.last_log_id.as_ref(), self.electable_from) {
+        let vote = wire::from_ballot(request.vote).map_err(malformed)?;
+        if !may_be_elected(wire::from_id(request.last).as_ref(), self.electable_from) {
             let lacks = self.electable_from;
             self.refusal_told.call_once(|| {
                 tracing::warn!(
@@ -87,11 +86,7 @@ impl Raft {
             });
             return Err(Status::unavailable(format!("the candidate lacks entry {lacks}")));
         }
-        let response = if pre_vote {
-            self.inner.pre_vote(request).await
-        } else {
-            self.inner.vote(request).await
-        };
+        let response = self.answer_candidate(vote, request).await;
         Ok(wire::to_vote_reply(&response.map_err(stopped)?))
     }
 
@@ -144,12 +139,6 @@ impl Raft {
         } else {
             Ok(())
         }
-    }
-
-    /// Notes that this member heard from a leader.
-    fn note_leader(&self, vote: &RaftVote) {
-        let (term, leader) = (Term(vote.leader_id.term), MemberId(vote.leader_id.node_id));
-        self.heard.note(Leadership { term, leader });
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) enum SnapshotError {
     Stopping,
     #[error(transparent)]
     Call(#[from] Status),
-    #[error("not done within {0:?}")]
+    #[error("the receiver took nothing for {0:?}")]
     Timeout(Duration),
     #[error(transparent)]
     Reply(#[from] Malformed),
@@ -199,7 +199,7 @@ impl Installer {
         // From here on the old state's checkpoints are void; the new state's go to the new store, from the first one
         // on.
         let lane = self.lane.as_ref().ok_or_else(|| io::Error::other("no way for checkpoints"))?;
-        let generation = lane.replace(self.stores.live())?;
+        let generation = lane.replace(self.stores.live());
         checkpoints.installed(generation, &meta);
         applier.install(generation, state).await.map_err(io::Error::other)?;
         tracing::info!(index = %meta.applied.index, revision = %meta.revision, "snapshot installed");

@@ -28,7 +28,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let (log, flusher) = log_lane::open_for_tests();
         log::spawn(flusher, |error| panic!("{error}")).unwrap();
         let stores: Arc<dyn Stores> = Arc::new(MemStores::new());
-        let readers = ReaderPool::start(Threads::Os).unwrap();
+        let readers = ReaderPool::new(Threads::Os);
         let state = State::open(stores.live(), StateOptions::DEFAULT).unwrap();
 
         let (durable, mut became_durable) = mpsc::channel(4);
@@ -39,14 +39,13 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let durable_log = Arc::new(move || Some(everything));
         let delay = Arc::new(std::time::Duration::default);
         let lane = CheckpointLane::new(Threads::Os, delay, durable_log, room, durable, fatal);
-        lane.replace(stores.live()).unwrap();
+        lane.replace(stores.live());
         let send = lane.clone();
         let send = Box::new(move |generation, checkpoint| send.send(generation, checkpoint));
         let fatal = Box::new(|reason| panic!("{reason}"));
         let followers = Followers::for_tests();
         let applier =
-            Applier::start(Threads::Os, state, send, Rhythm::alone(u64::MAX), fatal, followers)
-                .unwrap();
+            Applier::start(Threads::Os, state, send, Rhythm::alone(u64::MAX), fatal, followers);
         let checkpoints = Checkpoints::new(None);
         let (follow, told) = (checkpoints.clone(), applier.clone());
         tokio::spawn(async move {

@@ -32,7 +32,7 @@ pub(crate) type RaftLogId = openraft::LogId<LeaderId<u64, u64>>;
 pub(crate) type RaftEntry = openraft::Entry<LeaderId<u64, u64>, Payload>;
 pub(crate) type RaftMembership = openraft::Membership<u64, PeerNode>;
 pub(crate) type RaftStoredMembership =
-    openraft::StoredMembership<LeaderId<u64, u64>, u64, PeerNode>;
+    openraft::StoredMembership<LeaderId<u64, u64>, RaftMembership>;
 pub(crate) type RaftVote = openraft::impls::Vote<LeaderId<u64, u64>>;
 
 /// The bytes that the log stores of a vote.
@@ -124,8 +124,7 @@ impl fmt::Display for Payload {
 
 impl openraft::entry::RaftPayload for Payload {
     type D = Proposed;
-    type NodeId = u64;
-    type Node = PeerNode;
+    type Membership = RaftMembership;
 
     fn blank() -> Self {
         Self::default()

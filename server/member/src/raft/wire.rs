@@ -3,7 +3,8 @@
 use kvd_proto::peer;
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 
 use super::payload::{self, Malformed};
@@ -70,28 +71,32 @@ pub(crate) fn from_append(
     })
 }
 
-pub(crate) fn to_append_reply(response: &AppendEntriesResponse<TypeConfig>) -> peer::AppendReply {
+pub(crate) fn to_append_reply(result: &AppendResult<TypeConfig>) -> peer::AppendReply {
     use peer::append_reply::Result as Reply;
-    let result = match response {
-        AppendEntriesResponse::Success => Reply::Success(true),
-        AppendEntriesResponse::PartialSuccess(upto) => {
-            Reply::Partial(upto.as_ref().map(to_id).unwrap_or_default())
-        }
-        AppendEntriesResponse::Conflict => Reply::Conflict(true),
-        AppendEntriesResponse::HigherVote(vote) => Reply::HigherVote(to_ballot(vote)),
+    let result = match result {
+        Ok(_last) => Reply::Success(true),
+        Err(AppendError::Conflict { .. }) => Reply::Conflict(true),
+        Err(AppendError::HigherVote(vote)) => Reply::HigherVote(to_ballot(vote)),
     };
     peer::AppendReply { result: Some(result) }
 }
 
+/// Reads the reply to a request with the entries after `previous`, up to `last`.
 pub(crate) fn from_append_reply(
     reply: peer::AppendReply,
-) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+    previous: Option<RaftLogId>,
+    last: Option<RaftLogId>,
+) -> Result<AppendResult<TypeConfig>, Malformed> {
     use peer::append_reply::Result as Reply;
     Ok(match reply.result.ok_or(Malformed::Missing("result"))? {
-        Reply::Success(_) => AppendEntriesResponse::Success,
-        Reply::Partial(upto) => AppendEntriesResponse::PartialSuccess(from_id(Some(upto))),
-        Reply::Conflict(_) => AppendEntriesResponse::Conflict,
-        Reply::HigherVote(vote) => AppendEntriesResponse::HigherVote(from_ballot(Some(vote))?),
+        Reply::Success(_) => Ok(last),
+        Reply::Partial(upto) => Ok(from_id(Some(upto)).min(last).max(previous)),
+        Reply::Conflict(_) => {
+            // Without a previous entry there is nothing that the entries could conflict with.
+            let log_id = previous.ok_or(Malformed::Missing("previous entry"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        Reply::HigherVote(vote) => Err(AppendError::HigherVote(from_ballot(Some(vote))?)),
     })
 }
 
@@ -99,17 +104,10 @@ pub(crate) fn to_vote(request: &VoteRequest<TypeConfig>, pre_vote: bool) -> peer
     peer::VoteRequest {
         vote: Some(to_ballot(&request.vote)),
         last: request.last_log_id.as_ref().map(to_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(to_ballot),
         pre_vote,
     }
-}
-
-pub(crate) fn from_vote(request: peer::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
-    Ok(VoteRequest {
-        vote: from_ballot(request.vote)?,
-        last_log_id: from_id(request.last),
-        leadership_transfer: request.leadership_transfer,
-    })
 }
 
 pub(crate) fn to_vote_reply(response: &VoteResponse<TypeConfig>) -> peer::VoteReply {

@@ -11,6 +11,7 @@ use kvd_core::outcome::Applied;
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
 use openraft::impls::leader_id_adv::LeaderId;
+use openraft::raft::WriteOption;
 use tokio::task::coop::unconstrained;
 
 use super::types::{Proposed, TypeConfig};
@@ -77,10 +78,11 @@ impl Raft {
         proposals: Vec<Proposed>,
     ) -> Vec<Result<Applied, WriteError>> {
         let count = proposals.len();
-        let mut answers = match self.inner.client_write_many(proposals).await {
-            Ok(answers) => answers,
-            Err(fatal) => return (0..count).map(|_| Err(ended(&fatal))).collect(),
-        };
+        let mut answers =
+            match self.inner.client_write_many(proposals, WriteOption::default()).await {
+                Ok(answers) => answers,
+                Err(fatal) => return (0..count).map(|_| Err(ended(&fatal))).collect(),
+            };
         let mut written = Vec::with_capacity(count);
         while let Some(answer) = answers.next().await {
             written.push(match answer {

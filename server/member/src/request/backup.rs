@@ -180,7 +180,7 @@ mod tests {
     use super::*;
     use crate::fatal::FatalSignal;
     use crate::fence::Fence;
-    use crate::request::state_reader::taking_time;
+    use crate::limits::taking_time;
     use crate::stores::Stores as _;
     use crate::stores::mem::MemStores;
     use crate::threads::{ReaderPool, Threads};
@@ -195,7 +195,7 @@ mod tests {
         let log_id = LogId { index: Index(1), ..LogId::default() };
         state.apply(&Entry { log_id, proposal: None, membership: None }, false).unwrap();
         state.publish();
-        let readers = ReaderPool::start(Threads::Simulated).unwrap();
+        let readers = ReaderPool::new(Threads::Simulated);
         let reader = StateReader::new(readers, fence.clone(), FatalSignal::new());
         let (sending, parts) = Sending::new(reader, taking_time, harm);
         (sending, parts, Plan::new(state.capture()))

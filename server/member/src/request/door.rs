@@ -15,16 +15,9 @@ use crate::cluster::Cluster;
 use crate::error::{RequestError, Unavailable};
 use crate::handles::Handles;
 use crate::health::Sickness;
-use crate::limits::SICK_CALL_GRACE;
 use crate::migration::check_not_moved;
 use crate::watch::{WatchMessages, WatchStream, Watches};
 use crate::{Caller, User, audit};
-
-/// Pause between two checks for a leader while a call waits for one.
-const LEADER_POLL: Duration = Duration::from_millis(20);
-
-/// How often a lasting call checks whether another cluster has taken over.
-const MOVED_POLL: Duration = Duration::from_secs(1);
 
 /// The requirements of a call for the member that answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,17 +82,11 @@ impl Door {
         })
     }
 
-    /// Whether a leader is elected within an election timeout, as is usual after one died. The members notice the death
-    /// at once, and its clients reconnect to this member at the same moment.
+    /// Whether a leader is elected soon, as is usual after one died. The members notice the death at once, and its
+    /// clients reconnect to this member at the same moment.
     async fn finds_leader(&self) -> bool {
-        let mut changes = self.cluster.raft.leadership_changes();
-        let led = async {
-            while self.cluster.leader().is_none() {
-                // A new leader is known only after a quorum answered it, and no notification tells of that.
-                let _sooner = timeout(LEADER_POLL, changes.changed()).await;
-            }
-        };
-        timeout(self.cluster.raft.round_timeout(), led).await.is_ok()
+        let led = self.cluster.raft.until_lead(|lead| lead.known().is_some());
+        timeout(self.cluster.peers.timing().confirmation(), led).await.is_ok()
     }
 
     /// Refuses a caller without a permission that depends on no key.
@@ -138,14 +125,37 @@ impl Door {
     pub async fn gives_up(&self) -> Sickness {
         let cause = self.availability.health().sick().await;
         // Boxed, so that the future of each call stays small.
-        Box::pin(tokio::time::sleep(SICK_CALL_GRACE)).await;
+        Box::pin(tokio::time::sleep(self.cluster.peers.timing().brief())).await;
         cause
     }
 
     /// Returns when another cluster has taken over. Lasting calls must end then.
     pub async fn moved(&self) {
-        while check_not_moved(&self.cluster.view()).is_ok() {
-            tokio::time::sleep(MOVED_POLL).await;
+        let mut alarms = self.availability.alarms().subscribe();
+        // The sender lives in `self`, so waiting can only end with that alarm.
+        let _moved = alarms.wait_for(|()| check_not_moved(&self.cluster.view()).is_err()).await;
+    }
+
+    /// Returns when this member has had no leader for as long as etcd's streams wait for one: three election timeouts.
+    pub async fn leader_lost(&self) {
+        let Cluster { raft, peers, .. } = &self.cluster;
+        loop {
+            raft.until_lead(|lead| lead.known().is_none()).await;
+            let led = raft.until_lead(|lead| lead.known().is_some());
+            let limit = 2 * peers.timing().election + peers.timing().handover();
+            if peers.presence().timeout(limit, led).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Returns when clients should leave a connection that was opened now. Those that know no other member come back,
+    /// so a connection lives for an election timeout in any case.
+    pub async fn dismisses(&self) {
+        tokio::time::sleep(self.availability.health().timing().election).await;
+        tokio::select! {
+            _ = self.availability.health().sick() => {}
+            () = self.availability.fence().raised() => {}
         }
     }
 }

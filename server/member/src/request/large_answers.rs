@@ -9,10 +9,11 @@ use kvd_core::limits::ANSWER_PIECE_BYTES;
 use kvd_core::view::KvPieces;
 use tokio::sync::mpsc;
 
-use super::state_reader::{StateReader, taking_time};
+use super::state_reader::StateReader;
 use crate::Caller;
 use crate::budget::{Budgets, Share, holding};
 use crate::error::{RequestError, Unavailable};
+use crate::limits::taking_time;
 
 /// Pieces that wait for the client: one, while the next one is read.
 const PIECES_QUEUED: usize = 1;

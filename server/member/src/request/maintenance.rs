@@ -13,21 +13,17 @@ use tokio::time::Instant;
 
 use super::backup::{Backup, Part, Sending};
 use super::backup_queue::{Harm, Queue};
-use super::state_reader::{StateReader, taking_time};
+use super::state_reader::StateReader;
 use super::{Quota, Reader};
 use crate::Caller;
 use crate::apply::{Applier, ApplyError};
 use crate::availability::Availability;
 use crate::error::{RequestError, Unavailable};
 use crate::handles::Handles;
-use crate::limits::QUOTA_WARNING_PERCENT;
+use crate::limits::{QUOTA_WARNING_PERCENT, taking_time};
+use crate::peer::pool::Peers;
 use crate::raft::Checkpoints;
-
-/// How long a snapshot waits for a leader to confirm which writes were acknowledged before it.
-const BARRIER_LIMIT: Duration = Duration::from_secs(2);
-
-/// Pause between two attempts to get that confirmation.
-const BARRIER_PAUSE: Duration = Duration::from_millis(50);
+use crate::timing::{STANDSTILL, Timing};
 
 /// The time after which a snapshot for the member's own backup is overdue. An object store may be far slower than a client.
 const OWN_LIMIT: Duration = Duration::from_secs(4 * 3600);
@@ -73,6 +69,7 @@ pub(crate) type Defragment = oneshot::Sender<Result<(), ReclaimError>>;
 /// Serves requests about the store.
 pub struct Maintenance {
     availability: Arc<Availability>,
+    peers: Peers,
     reader: Arc<Reader>,
     state_reader: StateReader,
     applier: Applier,
@@ -92,6 +89,7 @@ impl Maintenance {
     ) -> Self {
         Self {
             availability: Arc::clone(&handles.availability),
+            peers: handles.cluster.peers.clone(),
             reader,
             state_reader,
             applier: handles.applier.clone(),
@@ -113,7 +111,7 @@ impl Maintenance {
         let turn = self.backups.enter()?;
         let (sending, parts) = self.sending(taking_time, Some(self.backups.clone()));
         let (reader, applier) = (Arc::clone(&self.reader), self.applier.clone());
-        let shutdown = self.shutdown.clone();
+        let (shutdown, timing) = (self.shutdown.clone(), self.peers.timing());
         tokio::spawn(async move {
             let turn = tokio::select! {
                 biased;
@@ -121,7 +119,7 @@ impl Maintenance {
                 turn = turn => turn,
                 () = shutdown.begun() => return sending.fail(Unavailable::Stopped).await,
             };
-            match capture(&reader, &applier).await {
+            match capture(&reader, &applier, timing).await {
                 Ok(capture) => sending.run(Plan::new(capture), Some(turn)).await,
                 Err(reason) => sending.fail(reason).await,
             }
@@ -131,7 +129,7 @@ impl Maintenance {
 
     /// The same for the backups that this member writes itself, one at a time. They do not wait behind clients.
     pub async fn own_backup(&self) -> Result<Backup, RequestError> {
-        let capture = capture(&self.reader, &self.applier).await?;
+        let capture = capture(&self.reader, &self.applier, self.peers.timing()).await?;
         let Meta { applied: at, revision, .. } = *capture.meta();
         let hash = capture.view().file_hash();
         let (sending, parts) = self.sending(|bytes| taking_time(bytes).max(OWN_LIMIT), None);
@@ -199,12 +197,18 @@ impl Maintenance {
 }
 
 /// The state with every acknowledged write, or as this member has it if no leader confirms that in time.
-async fn capture(reader: &Reader, applier: &Applier) -> Result<Capture, Unavailable> {
+async fn capture(
+    reader: &Reader,
+    applier: &Applier,
+    timing: Timing,
+) -> Result<Capture, Unavailable> {
     let has_all = async {
         while reader.barrier().await.is_err() {
-            tokio::time::sleep(BARRIER_PAUSE).await;
+            tokio::time::sleep(timing.retry()).await;
         }
     };
-    let _as_it_is_here = tokio::time::timeout(BARRIER_LIMIT, has_all).await;
+    // A leader that has just failed is replaced by then, and one that was merely paused is back.
+    let limit = STANDSTILL.max(timing.silence()) + STANDSTILL.max(timing.handover());
+    let _as_it_is_here = tokio::time::timeout(limit, has_all).await;
     applier.capture().await.map_err(|_stopping| Unavailable::Stopped)
 }

@@ -89,16 +89,18 @@ impl MemberRequests {
             return Err(MoveRefused::BadTransferee);
         }
         // A passing hiccup of the target is no reason to refuse.
-        let deadline = Instant::now() + 2 * situation.election;
+        let deadline = Instant::now() + 2 * situation.timing.silence();
         while let Some(cause) = handovers.situation().objection_to(target) {
             if Instant::now() >= deadline {
                 let (name, cause) = (self.cluster.name_of(target), cause.name());
                 tracing::info!(%target, name, cause, "leadership is not moved to a sick member");
                 return Err(MoveRefused::BadTransferee);
             }
-            sleep(situation.election / 10).await;
+            sleep(situation.timing.heartbeat).await;
         }
-        let moved = handovers.hand_over(target, Reason::Requested, self.timeout).await;
+        let moved = handovers
+            .hand_over(target, Reason::Requested, self.timeout + situation.timing.handover())
+            .await;
         Ok(moved.is_ok_and(|leader| leader == target))
     }
 }

@@ -1,14 +1,11 @@
 //! Reads from the state for as long as a client takes the result: snapshots, and large answers.
 
-use std::time::Duration;
-
 use kvd_core::view::ReadError;
 
 use crate::error::Unavailable;
 use crate::fair::Flow;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
-use crate::limits::{TAKEN_BYTES_PER_SECOND_MIN, TAKING_GRACE};
 use crate::threads::ReaderPool;
 
 /// Reads on the readers' threads.
@@ -44,9 +41,4 @@ impl StateReader {
             Unavailable::Stopped
         })
     }
-}
-
-/// The time in which a client must take that many bytes, because compaction frees nothing meanwhile.
-pub(super) fn taking_time(bytes: u64) -> Duration {
-    TAKING_GRACE + Duration::from_secs(bytes / TAKEN_BYTES_PER_SECOND_MIN)
 }

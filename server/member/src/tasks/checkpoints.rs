@@ -8,6 +8,7 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::Level;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout_at};
 
 use crate::apply::{Applier, ApplyError, Published};
 use crate::config::FreeBytes;
@@ -17,6 +18,14 @@ use crate::limits::{
     LOG_RETAINED_PERCENT, log_bytes_max,
 };
 use crate::raft::{Checkpoints, ConsensusError, Raft, SnapshotSender};
+
+/// Why checkpoints cannot be made or followed up.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(super) enum PurgeError {
+    Apply(#[from] ApplyError),
+    Consensus(#[from] ConsensusError),
+}
 
 /// How long the log is kept for slow peers.
 #[derive(Clone, Copy, Debug)]
@@ -33,19 +42,6 @@ impl Retention {
         let default_entries = 5000;
         let bytes = if entries < default_entries { 0 } else { LOG_RETAINED_BYTES };
         Self { entries, bytes }
-    }
-}
-
-/// Has a changed state checkpointed regularly, however little changed.
-pub(super) async fn make_regularly(applier: Applier) -> Result<(), ApplyError> {
-    let mut done = Index(0);
-    loop {
-        tokio::time::sleep(CHECKPOINT_INTERVAL).await;
-        if applier.published().applied() > done
-            && let Some(meta) = applier.checkpoint().await?
-        {
-            done = meta.applied.index;
-        }
     }
 }
 
@@ -68,6 +64,7 @@ pub(super) async fn note_durable(
 
 /// Purges the log.
 pub(super) struct Purge {
+    applier: Applier,
     raft: Raft,
     published: Published,
     log: RaftLog,
@@ -82,6 +79,7 @@ pub(super) struct Purge {
 impl Purge {
     pub(super) fn new(handles: &Handles<'_>) -> Self {
         Self {
+            applier: handles.applier.clone(),
             raft: handles.cluster.raft.clone(),
             published: handles.cluster.published.clone(),
             log: handles.log.clone(),
@@ -94,17 +92,26 @@ impl Purge {
         }
     }
 
-    /// Reports durable checkpoints to openraft, and purges the log below them. openraft wants a snapshot before it
-    /// purges; the checkpoint serves as one, so that the state is not copied for it.
-    pub(super) async fn run(self, mut noted: watch::Receiver<()>) -> Result<(), ConsensusError> {
-        while noted.changed().await.is_ok() {
-            self.checkpoints.report();
-            self.raft.report_checkpoint().await?;
-            if let Some(upto) = self.upto() {
-                self.raft.purge(upto).await?;
+    /// Has a changed state checkpointed regularly, however little changed. Reports durable checkpoints to openraft, and
+    /// purges the log below them: openraft wants a snapshot before it purges, and the checkpoint serves as one.
+    pub(super) async fn run(self, mut noted: watch::Receiver<()>) -> Result<(), PurgeError> {
+        let (mut done, mut due) = (Index(0), Instant::now() + CHECKPOINT_INTERVAL);
+        loop {
+            if let Ok(Ok(())) = timeout_at(due, noted.changed()).await {
+                self.checkpoints.report();
+                self.raft.report_checkpoint().await?;
+                if let Some(upto) = self.upto() {
+                    self.raft.purge(upto).await?;
+                }
+                continue;
             }
+            if self.published.applied() > done
+                && let Some(meta) = self.applier.checkpoint().await?
+            {
+                done = meta.applied.index;
+            }
+            due = Instant::now() + CHECKPOINT_INTERVAL;
         }
-        Ok(())
     }
 
     /// The entry up to which the log may be purged now. Everything after the checkpoint before the last stays, because a

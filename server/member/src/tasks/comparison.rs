@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::command::{AlarmChange, AlarmKind, Command};
-use kvd_core::ids::MemberId;
+use kvd_core::ids::{Index, MemberId};
 use kvd_storage::datadir::{DataDirError, Divergence, Marker, MarkerFiles};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::supervisor::Done;
 use crate::agreement::hear;
@@ -23,9 +23,8 @@ use crate::apply::Applier;
 use crate::availability::Availability;
 use crate::cluster::Cluster;
 use crate::handles::Handles;
-use crate::limits::{
-    SMALL_FILE_BYTES, STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX, STATE_UNDECIDED_MAX,
-};
+use crate::limits::{SMALL_FILE_BYTES, STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX};
+use crate::peer::table::PeerStatus;
 use crate::request::Writer;
 use crate::threads::ReaderPool;
 
@@ -80,8 +79,8 @@ impl Comparison {
             sleep(self.interval).await;
             let members = self.cluster.view().membership().1.nodes.clone();
             let fence = self.availability.fence();
-            let told =
-                hear(&self.cluster.peers, own, members, &self.applier, fence, self.interval).await;
+            let next = self.applier.samples().next_after(self.cluster.published.applied());
+            let told = hear(&self.cluster.peers, own, members, &self.applier, fence).await;
             let voters = self.cluster.view().membership().1.voters.clone();
             let mut verdict = judge(&told, &voters);
             if let Some(odd) = verdict.odd.remove(&own) {
@@ -96,6 +95,26 @@ impl Comparison {
             let compared =
                 |told: &Told| told.samples.iter().any(|at| Some(at.index) == verdict.agreed);
             self.consider_forgetting(told.get(&own).is_some_and(compared)).await;
+            let newest = told.values().filter_map(|it| Some(it.samples.last()?.index)).max();
+            let is_calm =
+                self.odd_members.borrow().is_empty() && self.cluster.view().alarms().is_empty();
+            if is_calm && newest == verdict.agreed && verdict.split.or(verdict.undecided).is_none()
+            {
+                self.until_news(next).await;
+            }
+        }
+    }
+
+    /// Returns when this member has taken the sample at this index, or another one has found its own state wrong.
+    async fn until_news(&self, next: Index) {
+        let (peers, mut probed) = (&self.cluster.peers, self.cluster.peers.probed());
+        let is_fenced = |it: &PeerStatus| peers.present(it).is_some_and(|it| it.fenced);
+        let fenced = async {
+            while !peers.table().values().any(is_fenced) && probed.changed().await.is_ok() {}
+        };
+        tokio::select! {
+            _ = self.cluster.published.at_least(next) => {}
+            _ = timeout(STATE_REBUILDS_FORGOTTEN_AFTER, fenced) => {}
         }
     }
 
@@ -176,7 +195,9 @@ impl Comparison {
             None => None,
         };
         self.undecided_since = since;
-        let waited = since.is_some_and(|since| now - since >= STATE_UNDECIDED_MAX);
+        // The silent voter may only restart.
+        let timing = self.cluster.peers.timing();
+        let waited = since.is_some_and(|since| now - since >= timing.request() + timing.lost());
         let overdue = verdict.undecided.as_ref().filter(|_| waited);
         let Some(split) = verdict.split.as_ref().or(overdue) else {
             self.split_is_told = false;

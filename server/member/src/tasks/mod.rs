@@ -1,27 +1,20 @@
 //! The background tasks of a member. This file starts all of them, each with the handles that it uses.
 
-mod alarms;
 mod checkpoints;
 mod compactor;
 mod comparison;
-mod contact;
 mod dictionaries;
-mod founding;
-mod health;
-mod leadership;
-mod new_voters;
-mod quota;
+mod duties;
+mod news;
+mod probes;
 mod ready;
 mod reclaim;
 mod removal;
-mod reports;
 mod scrub;
-mod succession;
+mod steward;
 mod supervisor;
-mod token_key;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -31,8 +24,8 @@ use tokio::sync::{mpsc, watch};
 
 use self::checkpoints::Purge;
 use self::comparison::Comparison;
-use self::health::Checkup;
-use self::leadership::Steward;
+use self::duties::Duties;
+use self::news::News;
 use self::ready::Readiness;
 use self::reclaim::Reclaim;
 use self::removal::Removal;
@@ -42,7 +35,7 @@ use self::supervisor::{Done, Until};
 use crate::apply::Applier;
 use crate::handles::Handles;
 use crate::raft::Checkpoints;
-use crate::request::{Defragment, Quota, Requests};
+use crate::request::{Defragment, Requests};
 use crate::stores::turns::Turns;
 use crate::threads::ReaderPool;
 
@@ -56,8 +49,8 @@ pub(crate) struct Queues {
 
 /// The inputs that only one task of the upkeep has.
 pub(crate) struct Upkeep {
-    /// Notifies of each durable checkpoint.
-    pub(crate) checkpoints: watch::Receiver<()>,
+    /// Changes with each durable checkpoint, and when values begin to move out of sled.
+    pub(crate) store_changes: watch::Sender<()>,
     pub(crate) defragments: mpsc::Receiver<Defragment>,
     /// The threads that free disk space, and their turns to build a new store.
     pub(crate) aside: ReaderPool,
@@ -68,17 +61,17 @@ pub(crate) struct Upkeep {
 
 impl Tasks {
     /// Starts the only task that must run before consensus does: openraft replays the log when it starts, and a long
-    /// replay makes checkpoints. The result is for [`Upkeep::checkpoints`].
+    /// replay makes checkpoints. The result is for [`Upkeep::store_changes`].
     pub(crate) fn start_before_consensus(
         &mut self,
         applier: Applier,
         checkpoints: Checkpoints,
         durable: mpsc::Receiver<(u64, Meta)>,
-    ) -> watch::Receiver<()> {
-        let (noted, receiver) = watch::channel(());
-        let task = checkpoints::note_durable(applier, checkpoints, durable, noted);
+    ) -> watch::Sender<()> {
+        let noted = watch::Sender::new(());
+        let task = checkpoints::note_durable(applier, checkpoints, durable, noted.clone());
         self.spawn("durable checkpoints", Until::Stopped, &Handle::current(), task);
-        receiver
+        noted
     }
 
     /// Starts the tasks that serve requests. Most run on the clients' runtime: waking the callers is cheap there, unless
@@ -86,6 +79,8 @@ impl Tasks {
     pub(crate) fn start_serving(&mut self, handles: &Handles<'_>, queues: Queues) {
         let clients = &handles.world.clients;
         let watches = || Arc::clone(&handles.watches);
+        let consensus = handles.cluster.raft.clone().keep_time().map(Err::<(), _>);
+        self.spawn("consensus", Until::Stopped, &Handle::current(), consensus);
         self.spawn("forwarding", Until::Stopped, clients, queues.proposals);
         self.spawn("read rounds", Until::Stopped, clients, queues.reads);
         self.spawn("watch hub", Until::Stopped, clients, watches().follow());
@@ -102,54 +97,34 @@ impl Tasks {
         requests: &Requests,
         inputs: Upkeep,
     ) {
-        let Handles { config, world, .. } = handles;
+        let config = handles.config;
         let cluster = || handles.cluster.clone();
-        let availability = || Arc::clone(&handles.availability);
         let writer = || Arc::clone(&requests.writer);
-        let heartbeat = Duration::from_millis(config.limits.heartbeat_ms);
 
-        let raft = handles.cluster.raft.clone();
-        self.upkeep("consensus", async move { Err::<(), _>(raft.failed().await) });
-        if inputs.founds {
-            self.upkeep("founding", founding::explain(cluster(), config.founders.clone()));
-        }
+        self.spawn(
+            "probes",
+            Until::Stopped,
+            &Handle::current(),
+            probes::run(cluster(), config.founders.clone()),
+        );
+        let news = News::new(cluster(), handles.leader_changes.clone(), inputs.founds);
+        self.upkeep("verdict", steward::run(cluster(), handles.health.clone(), news));
+        self.upkeep("removal", Removal::new(handles).run());
         self.upkeep("readiness", Readiness::new(handles, requests).run());
-        self.upkeep("health", Checkup::new(cluster(), handles.health.clone()).run());
-        self.upkeep("cluster version", ready::set_cluster_version(cluster(), writer()));
+        self.upkeep("duties", Duties::new(handles, writer()).run());
+        self.upkeep("state comparison", Comparison::new(handles, writer()).run());
 
-        self.upkeep("checkpoints", checkpoints::make_regularly(handles.applier.clone()));
-        self.upkeep("log purge", Purge::new(handles).run(inputs.checkpoints));
-        let compression = || requests.compression.clone();
-        self.upkeep("scrub", Scrub::new(handles, compression(), inputs.aside.clone()).run());
-        self.upkeep("new dictionaries", dictionaries::add(cluster(), writer(), compression()));
-        let (is_on, poll) = (config.limits.compresses, config.limits.compression_poll);
-        self.upkeep("old dictionaries", dictionaries::remove(cluster(), writer(), is_on, poll));
+        let mut noted = inputs.store_changes.subscribe();
+        // The replay of the log may have made a checkpoint.
+        noted.mark_changed();
+        self.upkeep("checkpoints", Purge::new(handles).run(noted.clone()));
+        let (compression, poll) = (requests.compression.clone(), config.limits.compression_poll);
+        self.upkeep("scrub", Scrub::new(handles, compression.clone(), &inputs).run());
+        self.upkeep("dictionaries", dictionaries::run(cluster(), writer(), compression, poll));
         let reclaim = Reclaim::new(handles, inputs.aside, inputs.turns);
-        self.upkeep("defragmentation", reclaim.run(inputs.defragments));
+        self.upkeep("defragmentation", reclaim.run(inputs.defragments, noted));
         if let Some(keep) = config.auto_compaction {
             self.upkeep("auto compaction", compactor::compact(cluster(), writer(), keep));
         }
-        let clears_alarm = config.limits.clears_alarm;
-        self.upkeep("quota", quota::watch(cluster(), writer(), Quota::new(handles), clears_alarm));
-        self.upkeep("alarms", alarms::tell(cluster()));
-        self.upkeep("state comparison", Comparison::new(handles, writer()).run());
-        let random = Arc::clone(&world.random);
-        self.upkeep("token secret", token_key::replace(cluster(), writer(), random));
-
-        let leader_changes = handles.leader_changes.clone();
-        self.upkeep(
-            "leadership",
-            contact::follow_leadership(cluster(), leader_changes, inputs.founds),
-        );
-        self.upkeep("silent members", contact::tell_silence(cluster()));
-        self.upkeep("lost quorum", contact::tell_quorum(cluster()));
-        self.upkeep("versions", contact::follow_versions(cluster()));
-        let fence = handles.availability.fence().clone();
-        self.upkeep("succession", succession::follow(cluster(), fence, heartbeat));
-        self.upkeep("reports", reports::exchange(cluster()));
-        self.upkeep("handover", Steward::new(cluster(), handles.health.clone()).run());
-        self.upkeep("new voters", new_voters::promote(cluster(), Arc::clone(&handles.changes)));
-        self.upkeep("removal", Removal::new(handles).run());
-        self.upkeep("presence", removal::keep_presence(cluster(), availability()));
     }
 }

@@ -1,9 +1,8 @@
 //! The first steps of a running member: it catches up, publishes itself, and reports that it is ready.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use kvd_core::command::{ClusterVersion, Command, Publish};
+use kvd_core::command::{Command, Publish};
 use kvd_storage::datadir::{Marker, MarkerFiles};
 
 use super::supervisor::Done;
@@ -12,9 +11,6 @@ use crate::cluster::Cluster;
 use crate::handles::Handles;
 use crate::request::{Reader, Requests, Writer};
 use crate::threads::ReaderPool;
-
-/// Pause between two attempts to publish something to the cluster.
-const RETRY: Duration = Duration::from_millis(200);
 
 /// Makes the member ready.
 pub(super) struct Readiness {
@@ -50,9 +46,7 @@ impl Readiness {
         self.recovered().await;
         self.publish().await;
         self.availability.note_first_state();
-        while self.cluster.leader().is_none() {
-            tokio::time::sleep(RETRY).await;
-        }
+        self.cluster.raft.until_lead(|lead| lead.known().is_some()).await;
         if self.cluster.peers.is_removed() || self.availability.fence().is_raised() {
             return Done;
         }
@@ -65,17 +59,16 @@ impl Readiness {
         Done
     }
 
-    /// Returns when this member has every write acknowledged before it started, or after one election timeout without a
+    /// Returns when this member has every write acknowledged before it started, or after a while without a
     /// leader to ask. In that case it has replayed every entry that it knew to be committed.
     async fn recovered(&self) {
         loop {
-            match tokio::time::timeout(self.cluster.raft.round_timeout(), self.reader.barrier())
-                .await
-            {
+            let timing = self.cluster.peers.timing();
+            match tokio::time::timeout(timing.confirmation(), self.reader.barrier()).await {
                 Ok(Ok(_view)) => return self.availability.note_first_state(),
                 Ok(Err(_)) | Err(_) if self.cluster.leader().is_none() => return,
                 // There is a leader, but it is slow or far ahead.
-                Ok(Err(_)) => tokio::time::sleep(RETRY).await,
+                Ok(Err(_)) => tokio::time::sleep(timing.heartbeat).await,
                 Err(_) => {}
             }
         }
@@ -94,24 +87,8 @@ impl Readiness {
         while !is_known() {
             if let Err(error) = self.writer.write_own(Command::Publish(own.clone())).await {
                 tracing::debug!(%error, "not published yet");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(self.cluster.peers.timing().heartbeat).await;
             }
         }
     }
-}
-
-/// As leader, sets the cluster version if it is not set yet. All members run this version.
-pub(super) async fn set_cluster_version(cluster: Cluster, writer: Arc<Writer>) -> Done {
-    let mut changes = cluster.raft.leadership_changes();
-    while cluster.view().cluster_version().is_none() {
-        if cluster.leads() {
-            let version = ClusterVersion { major: 3, minor: 6 };
-            if let Err(error) = writer.write_own(Command::ClusterVersion(version)).await {
-                tracing::debug!(%error, "cluster version is not set yet");
-            }
-        }
-        // A change of leadership may make this member the leader; the timeout covers failed attempts of another leader.
-        let _sooner = tokio::time::timeout(RETRY, changes.changed()).await;
-    }
-    Done
 }

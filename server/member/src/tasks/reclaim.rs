@@ -18,7 +18,7 @@ use kvd_core::view::Sparse;
 use kvd_storage::space::Level;
 use kvd_storage::split_store::SplitStore;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::apply::{Applier, Repack};
 use crate::fence::Fence;
@@ -97,16 +97,31 @@ impl Reclaim {
     pub(super) async fn run(
         self,
         mut asked: mpsc::Receiver<Defragment>,
+        mut changes: watch::Receiver<()>,
     ) -> Result<(), ReclaimError> {
         let (mut last, mut compacted) = (None, None);
         // The compaction whose garbage the last copy left out.
         let mut freed = self.applier.published().view().compacted();
         let mut not_before = Instant::now();
+        let (published, mut rest) = (self.applier.published(), Duration::ZERO);
         loop {
-            let mut askers = tokio::select! {
+            let (next, was_compacting) =
+                (published.applied().next(), self.applier.pins().is_compacting());
+            // Garbage may also appear without a sign, when an old reader ends. So the looks only become rare.
+            let changed = async {
+                sleep(RECLAIM_LOOK).await;
+                tokio::select! {
+                    biased;
+                    _ = published.at_least(next) => Duration::ZERO,
+                    Ok(()) = changes.changed() => Duration::ZERO,
+                    () = sleep(rest) => if was_compacting { rest } else { 2 * rest + RECLAIM_LOOK },
+                }
+            };
+            let mut askers = Vec::new();
+            rest = tokio::select! {
                 biased;
-                Some(asker) = asked.recv() => vec![asker],
-                () = tokio::time::sleep(RECLAIM_LOOK) => Vec::new(),
+                Some(asker) = asked.recv() => { askers.push(asker); Duration::ZERO }
+                rest = changed => rest,
             };
             if !self.applier.pins().is_compacting() && !self.fence.is_raised() {
                 let mark = self.applier.published().view().compacted();
@@ -198,7 +213,7 @@ impl Reclaim {
             other => other.map_err(fatal)?,
         };
         if has_worked {
-            tokio::time::sleep(RECLAIM_PAUSE * began.elapsed()).await;
+            sleep(RECLAIM_PAUSE * began.elapsed()).await;
         }
         Ok(has_worked)
     }
@@ -220,7 +235,7 @@ impl Reclaim {
             if self.applier.repack(generation, Repack::Sparse(sparse)).await? {
                 self.checkpoints.of_now(&self.applier).await?;
             }
-            tokio::time::sleep(began.elapsed()).await;
+            sleep(began.elapsed()).await;
         }
         // The next step copies the last checkpoint, so there must be one.
         Ok(self.checkpoints.of_now(&self.applier).await?)
@@ -256,7 +271,7 @@ impl Reclaim {
                 Renewed::Partly if *self.space.borrow() < level_before => ReclaimError::LowSpace,
                 Renewed::Partly => {
                     let pause = RECLAIM_PAUSE * began.elapsed().max(Duration::from_millis(1));
-                    tokio::time::sleep(pause).await;
+                    sleep(pause).await;
                     continue;
                 }
             };

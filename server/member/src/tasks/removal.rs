@@ -1,29 +1,25 @@
-//! Stops a member that was removed from its cluster. The member learns of its removal from its own log. If the others
-//! no longer send it entries, it learns of it from their answers: each of them refuses its calls for this reason
-//! ([`crate::peer::line`]).
+//! Takes the pulse of the process, and stops a member that was removed from its cluster. The member learns of its removal
+//! from its own log. If the others no longer send it entries, it learns of it from the probes: each member refuses its
+//! calls for this reason ([`crate::peer::line`]).
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{Fuse, FusedFuture as _, join_all};
-use kvd_core::ids::MemberId;
+use futures_util::future::{Fuse, FusedFuture as _};
 use kvd_core::mutants::{Mutant, active};
 use kvd_storage::datadir::{Marker, MarkerFiles};
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, sleep_until};
 
 use super::supervisor::Done;
-use crate::availability::{Availability, PULSE, Presence, is_pause};
+use crate::availability::Availability;
 use crate::cluster::Cluster;
 use crate::handles::Handles;
-use crate::limits::GREETING;
 use crate::peer::line::PERMANENTLY_REMOVED;
+use crate::peer::table::Table;
+use crate::presence::Presence;
 use crate::threads::ReaderPool;
-
-/// Members with their peer URLs.
-type Members = BTreeMap<MemberId, Vec<String>>;
+use crate::threads::log_lane::SyncDelay;
 
 /// Notices the removal of this member.
 pub(super) struct Removal {
@@ -31,9 +27,7 @@ pub(super) struct Removal {
     availability: Arc<Availability>,
     readers: ReaderPool,
     markers: MarkerFiles,
-    /// The members to ask until the state contains this one. A new member may be removed before it has applied any entry.
-    started_with: Members,
-    interval: Duration,
+    pause: SyncDelay,
 }
 
 impl Removal {
@@ -43,21 +37,22 @@ impl Removal {
             availability: Arc::clone(&handles.availability),
             readers: handles.readers.clone(),
             markers: handles.world.markers.clone(),
-            started_with: handles.config.founders.clone(),
-            interval: Duration::from_millis(handles.config.limits.heartbeat_ms),
+            pause: Arc::clone(&handles.world.pause),
         }
     }
 
     /// Stops this member for good once it was removed. The removal is noted on disk first, because at the next start
     /// there may be no other member left to report it.
     pub(super) async fn run(self) -> Done {
+        let _recording = Recording(self.cluster.peers.presence());
         self.until_removed().await;
         tracing::warn!(
             member = %self.cluster.own_id(), error = PERMANENTLY_REMOVED,
             "this member was removed from the cluster and stops"
         );
         self.cluster.peers.note_removed();
-        let note = move || self.markers.write(&Marker::Removed(true));
+        let markers = self.markers.clone();
+        let note = move || markers.write(&Marker::Removed(true));
         if let Some(Err(error)) = self.readers.write(note).await {
             tracing::warn!(%error, "could not record on disk that this member was removed");
         }
@@ -65,87 +60,54 @@ impl Removal {
         Done
     }
 
-    /// A member that misses its leader asks the others for the reason: at once, then once per election timeout.
     async fn until_removed(&self) {
         let Cluster { raft, peers, published, .. } = &self.cluster;
-        let mut asked: Option<Instant> = None;
-        loop {
+        let (presence, timing) = (peers.presence(), peers.timing());
+        let is_in_log = || published.view().members().removed.contains(&raft.own_id());
+        let mut asking = pin!(Fuse::terminated());
+        while !peers.is_removed() && (!is_in_log() || active(Mutant::RemovedGoesOn)) {
+            let next = presence.next_tick(timing.tick());
+            if presence.pulse(next, timing.retry()) {
+                asking.set(self.ask_after_freeze().fuse());
+            } else if asking.is_terminated() {
+                presence.confirm();
+            }
             tokio::select! {
                 biased;
-                () = peers.told_removed() => return,
-                () = sleep(self.interval) => {}
+                () = peers.told_removed() => {}
+                () = sleep_until(next) => {}
+                () = &mut asking => {}
             }
-            if active(Mutant::RemovedGoesOn) {
-                continue;
-            }
-            let view = published.view();
-            let nodes = &view.membership().1.nodes;
-            if !nodes.is_empty() {
-                peers.keep(|member| nodes.contains_key(&member));
-            }
-            if view.members().removed.contains(&raft.own_id()) {
-                return;
-            }
-            if raft.misses_leader() && asked.is_none_or(|at| at.elapsed() >= raft.round_timeout()) {
-                let has_joined = nodes.contains_key(&raft.own_id());
-                ask(&self.cluster, if has_joined { nodes } else { &self.started_with }).await;
-                asked = Some(Instant::now());
+            let pause = (self.pause)();
+            if !pause.is_zero() {
+                sleep(pause).await;
             }
         }
     }
-}
 
-/// Records that the process runs, and asks the other members after it was frozen.
-pub(super) async fn keep_presence(cluster: Cluster, availability: Arc<Availability>) {
-    let presence = availability.presence();
-    let _recording = Recording(presence);
-    let mut asking = pin!(Fuse::terminated());
-    let mut ran_at = 0;
-    loop {
-        tokio::select! {
-            biased;
-            () = sleep(PULSE) => {}
-            () = &mut asking => {}
-        }
-        // A removed member records no more times, and may wait long for its disk before it ends.
-        if cluster.peers.is_removed() {
-            continue;
-        }
-        // The clock is read once: the process may be frozen between any two lines, and while it asks.
-        let now = presence.now();
-        if is_pause(std::mem::replace(&mut ran_at, now), now) {
-            asking.set(ask_after_pause(&cluster).fuse());
-        } else if asking.is_terminated() {
-            presence.confirm(now);
-        }
+    /// Waits for a new probe of each member. A quorum is not enough: it may have been frozen too.
+    async fn ask_after_freeze(&self) {
+        tracing::warn!(
+            "this process was paused; asking the other members whether this one was removed"
+        );
+        let (peers, mut others) = (&self.cluster.peers, self.cluster.raft.peer_urls());
+        others.remove(&self.cluster.own_id());
+        let are_probed = |table: &Table, round| {
+            let is_probed = |id| table.get(id).is_some_and(|it| it.contact.probed >= Some(round));
+            others.keys().all(is_probed).then_some(())
+        };
+        peers
+            .presence()
+            .timeout(peers.timing().confirmation(), peers.probe_until(are_probed))
+            .await;
     }
 }
 
-/// Ends with the task that records the time.
+/// Ends with the task that takes the pulse.
 struct Recording<'a>(&'a Presence);
 
 impl Drop for Recording<'_> {
     fn drop(&mut self) {
         self.0.end();
     }
-}
-
-async fn ask_after_pause(cluster: &Cluster) {
-    tracing::warn!(
-        "this process was paused; asking the other members whether this one was removed"
-    );
-    let members = cluster.view().membership().1.nodes.clone();
-    // A member that restarted meanwhile would seem silent on a connection whose end this process has not read yet.
-    for member in members.keys() {
-        cluster.peers.drop_channels(*member);
-    }
-    ask(cluster, &members).await;
-}
-
-/// Asks the other members whether this one was removed; [`crate::peer::pool::Peers::is_removed`] has the answer.
-async fn ask(cluster: &Cluster, members: &Members) {
-    let others = members.iter().filter(|(id, _)| **id != cluster.own_id());
-    // Clients may wait for these answers.
-    let limit = cluster.raft.round_timeout().min(GREETING);
-    join_all(others.map(|(id, urls)| cluster.peers.greet(*id, urls, limit))).await;
 }

@@ -13,12 +13,13 @@ use kvd_core::ids::ChangeId;
 use kvd_core::view::Converted;
 use kvd_storage::space::Level;
 use kvd_storage::split_store::SplitStore;
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::Upkeep;
 use super::reclaim::fatal;
 use crate::apply::{Applier, Repack};
-use crate::cluster::Cluster;
 use crate::handles::Handles;
 use crate::limits::{SCRUB_BYTES_PER_MICRO, SCRUB_INTERVAL, SCRUB_PAUSE};
 use crate::raft::Checkpoints;
@@ -28,7 +29,6 @@ use crate::threads::ReaderPool;
 
 /// Verifies and converts the store.
 pub(super) struct Scrub {
-    cluster: Cluster,
     applier: Applier,
     checkpoints: Checkpoints,
     stores: Arc<dyn Stores>,
@@ -38,18 +38,22 @@ pub(super) struct Scrub {
     aside: ReaderPool,
     /// How often it checks whether a pass is due.
     poll: Duration,
+    /// See [`super::Upkeep::store_changes`].
+    store_changes: watch::Sender<()>,
+    leader_changes: Counter,
 }
 
 impl Scrub {
-    pub(super) fn new(handles: &Handles<'_>, compression: Compression, aside: ReaderPool) -> Self {
+    pub(super) fn new(handles: &Handles<'_>, compression: Compression, upkeep: &Upkeep) -> Self {
         Self {
-            cluster: handles.cluster.clone(),
             applier: handles.applier.clone(),
             checkpoints: handles.checkpoints.clone(),
             stores: Arc::clone(&handles.world.stores),
             space: handles.world.space.clone(),
             compression,
-            aside,
+            aside: upkeep.aside.clone(),
+            store_changes: upkeep.store_changes.clone(),
+            leader_changes: handles.leader_changes.clone(),
             poll: handles.config.limits.compression_poll,
         }
     }
@@ -59,11 +63,14 @@ impl Scrub {
         let mut due = Instant::now();
         // The state that a whole pass has converted; a snapshot brings another one.
         let mut converted = None;
+        let mut changes = self.store_changes.subscribe();
         loop {
             tokio::time::sleep(self.poll).await;
             let generation = self.checkpoints.generation();
             self.ensure_unsuspected()?;
-            if self.may_convert() {
+            let is_changed = converted != Some(generation) || changes.has_changed().unwrap_or(true);
+            if is_changed && self.may_convert() {
+                changes.mark_unchanged();
                 self.leave_sled(SplitStore::begin_files).await?;
             }
             if Instant::now() >= due || (converted != Some(generation) && self.may_convert()) {
@@ -77,7 +84,8 @@ impl Scrub {
                 }
             }
             // Only now, because values that will be compressed need not be moved first.
-            if converted == Some(self.checkpoints.generation()) && self.may_convert() {
+            if is_changed && converted == Some(self.checkpoints.generation()) && self.may_convert()
+            {
                 self.leave_sled(SplitStore::begin_conversion).await?;
             }
         }
@@ -93,12 +101,14 @@ impl Scrub {
 
     /// Takes a step from sled to files of values, if sled has large values.
     async fn leave_sled(&self, step: fn(&SplitStore)) -> Result<(), ReclaimError> {
-        let stores = Arc::clone(&self.stores);
+        let (stores, changes) = (Arc::clone(&self.stores), self.store_changes.clone());
         let begin = move || {
             let store = stores.live();
             match store.usage().unconverted {
                 0 => Ok(()),
-                _ => stores.require(Format::Fourth).map(|()| step(&store)),
+                _ => {
+                    stores.require(Format::Fourth).map(|()| changes.send_modify(|()| step(&store)))
+                }
             }
         };
         self.aside.run(begin).await.unwrap_or(Ok(())).map_err(fatal)
@@ -107,7 +117,7 @@ impl Scrub {
     /// Until the old blocks are freed, the new ones take more space. A leader shows that the cluster runs this release.
     fn may_convert(&self) -> bool {
         self.compression.is_on
-            && self.cluster.leader().is_some()
+            && self.leader_changes.get() > 0
             && *self.space.borrow() == Level::Plenty
     }
 

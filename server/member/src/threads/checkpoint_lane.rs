@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::fatal::FatalSignal;
 use crate::health::disk::{DiskWatch, Stopwatch};
 use crate::threads::log_lane::SyncDelay;
-use crate::threads::{BEHIND, Threads, give_way};
+use crate::threads::{BEHIND, ReaderPool, Threads};
 
 /// How often a simulated checkpointer checks whether it can go on.
 const LOOK: Duration = Duration::from_millis(10);
@@ -43,6 +43,8 @@ pub(crate) struct CheckpointLane {
 
 struct SharedLane {
     threads: Threads,
+    /// A new state need not wait for the last checkpoint of the one before.
+    pool: ReaderPool,
     delay: SyncDelay,
     durable_log: DurableLog,
     room: Room,
@@ -62,6 +64,8 @@ struct Present {
     generation: u64,
     checkpoints: SyncSender<Checkpoint>,
     wake: Arc<Wake>,
+    /// Has a thread commit the checkpoint that waits.
+    start: Box<dyn Fn() + Send>,
 }
 
 impl CheckpointLane {
@@ -76,6 +80,7 @@ impl CheckpointLane {
         let (present, generations) = (Mutex::new(None), Arc::default());
         let inner = SharedLane {
             threads,
+            pool: ReaderPool::of(threads, "checkpoint", 2, BEHIND),
             delay,
             durable_log,
             room,
@@ -113,41 +118,47 @@ impl CheckpointLane {
     ///
     /// Must be called before the applier takes the state: a checkpoint of a generation that the lane does not know yet
     /// would be lost, and with it the rows that the next one does not repeat.
-    pub(crate) fn replace(&self, store: Arc<dyn CheckpointStore>) -> std::io::Result<u64> {
+    pub(crate) fn replace(&self, store: Arc<dyn CheckpointStore>) -> u64 {
         let generation = self.inner.generations.fetch_add(1, Ordering::Relaxed);
         let (checkpoints, inbox) = sync_channel(1);
         let wake = Arc::new(Wake::new());
         let checkpointer = Checkpointer::new(store, inbox, self.gates(generation));
-        match self.inner.threads {
+        let (pool, woken) = (self.inner.pool.clone(), Arc::clone(&wake));
+        let start: Box<dyn Fn() + Send> = match self.inner.threads {
             Threads::Os => {
-                let wake = Arc::clone(&wake);
-                std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
-                    give_way(BEHIND);
-                    checkpointer.run(&wake);
-                })?;
+                let checkpointer = Arc::new(Mutex::new(checkpointer));
+                Box::new(move || {
+                    let (checkpointer, wake) = (Arc::clone(&checkpointer), Arc::clone(&woken));
+                    pool.spawn(move || {
+                        checkpointer.lock().unwrap_or_else(PoisonError::into_inner).run(&wake)
+                    });
+                })
             }
             Threads::Simulated => {
                 let delay = Arc::clone(&self.inner.delay);
                 let probe = self.inner.probe.get().cloned().unwrap_or_default();
-                tokio::spawn(step_regularly(checkpointer, Arc::clone(&wake), delay, probe));
+                tokio::spawn(step_regularly(checkpointer, woken, delay, probe));
+                Box::new(|| {})
             }
-        }
-        let present = Present { generation, checkpoints, wake };
+        };
+        let present = Present { generation, checkpoints, wake, start };
         let mut slot = self.inner.present.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(before) = slot.replace(present) {
             before.wake.close();
         }
-        Ok(generation)
+        generation
     }
 
     /// Hands over a checkpoint. Never blocks, because the applier has one in flight at most.
     pub(crate) fn send(&self, generation: u64, checkpoint: Checkpoint) {
         let slot = self.inner.present.lock().unwrap_or_else(PoisonError::into_inner);
         // If the state was replaced meanwhile, its checkpoint is not needed.
-        if let Some(present) = slot.as_ref().filter(|present| present.generation == generation)
-            && let Err(error) = present.checkpoints.try_send(checkpoint)
-        {
-            self.inner.fatal.raise(LaneError::NotTaken(Box::new(error)));
+        let Some(present) = slot.as_ref().filter(|present| present.generation == generation) else {
+            return;
+        };
+        match present.checkpoints.try_send(checkpoint) {
+            Ok(()) => (present.start)(),
+            Err(error) => self.inner.fatal.raise(LaneError::NotTaken(Box::new(error))),
         }
     }
 

@@ -5,15 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kvd_storage::fs::Disk;
-use kvd_storage::log::{self, Activity, Flusher, LogError, Options, RaftLog, Step};
+use kvd_storage::log::{self, Activity, Flusher, IDLE, LogError, Options, RaftLog, Step};
 
 use crate::fatal::FatalSignal;
 use crate::health::Health;
-use crate::limits::PROBE_INTERVAL;
 use crate::threads::Threads;
-
-/// How long a simulated flusher waits for work before it does its idle work.
-const IDLE: Duration = Duration::from_millis(100);
 
 /// The source of random numbers.
 pub(crate) type Random = Arc<Mutex<dyn FnMut() -> u64 + Send>>;
@@ -84,8 +80,7 @@ pub(crate) fn start(
 }
 
 /// Does a step whenever something is queued. The device's delay passes before the step, so that entries that arrive
-/// meanwhile are written with it, as in production, and a crash meanwhile loses them. In an idle step, the delay is the
-/// probe of the device.
+/// meanwhile are written with it, as in production, and a crash meanwhile loses them.
 async fn flush_as_task(
     log: RaftLog,
     mut flusher: Flusher,
@@ -98,17 +93,15 @@ async fn flush_as_task(
     let waker = Arc::clone(&queued);
     log.set_waker(Box::new(move || waker.notify_one()));
     loop {
-        let (is_probe, takes) = (watch.since_sync() >= PROBE_INTERVAL, delay());
-        watch.note_log(Activity::Begins);
-        tokio::time::sleep(takes).await;
+        if flusher.has_work() {
+            watch.note_log(Activity::Begins);
+            tokio::time::sleep(delay()).await;
+        }
         let idle = match flusher.step() {
             Ok(Step::Worked) => false,
             Ok(Step::Idle) => true,
             Err(error) => return fatal.raise(error),
         };
-        if idle && is_probe {
-            watch.note_sync(takes);
-        }
         if idle
             && tokio::time::timeout(IDLE, queued.notified()).await.is_err()
             && let Err(error) = flusher.step_after_idle()

@@ -7,7 +7,6 @@ pub mod log_lane;
 pub(crate) mod probe;
 mod readers;
 
-use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
@@ -15,6 +14,7 @@ use std::time::Instant;
 
 use tokio::sync::mpsc;
 
+use self::readers::LINGER;
 pub use self::readers::ReaderPool;
 
 /// The lowest priority, for work that nothing waits for. With a tenth of the normal share of a processor, such work
@@ -83,21 +83,33 @@ pub fn drop_aside<T: Send + 'static>(threads: Threads, value: T) {
     }
 }
 
-/// Runs a worker until its queue closes and all queued items are done.
-pub fn serve_queue<T: Send + 'static>(
+/// Runs a worker until its queue closes and all queued items are done. It has a thread only while items keep coming.
+pub(crate) fn serve_queue<T: Send + 'static>(
     threads: Threads,
-    name: &str,
+    name: &'static str,
     mut queue: mpsc::Receiver<T>,
     mut worker: impl Worker<T>,
-) -> io::Result<()> {
+) {
     match threads {
         Threads::Os => {
-            std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-                let mut rest = Rest::begin();
-                while let Some(item) = next_item(&mut queue, &mut worker, &mut rest) {
-                    worker.handle(item);
+            let (pool, mut first) = (ReaderPool::of(threads, name, 1, 0), None);
+            tokio::spawn(async move {
+                loop {
+                    let work = move || {
+                        let mut rest = Rest::begin();
+                        while let Some(item) =
+                            first.take().or_else(|| next_item(&mut queue, &mut worker, &mut rest))
+                        {
+                            worker.handle(item);
+                        }
+                        (queue, worker)
+                    };
+                    let Some(back) = pool.run(work).await else { return };
+                    (queue, worker) = back;
+                    let Some(item) = queue.recv().await else { return };
+                    first = Some(item);
                 }
-            })?;
+            });
         }
         Threads::Simulated => {
             tokio::spawn(async move {
@@ -110,10 +122,9 @@ pub fn serve_queue<T: Send + 'static>(
             });
         }
     }
-    Ok(())
 }
 
-/// The next item. While there is none, does background work, with rests.
+/// The next item, unless none comes for a while. While there is none, does background work, with rests.
 fn next_item<T>(
     queue: &mut mpsc::Receiver<T>,
     worker: &mut impl Worker<T>,
@@ -125,7 +136,8 @@ fn next_item<T>(
         }
         let begun = Instant::now();
         if !worker.idle() {
-            return queue.blocking_recv();
+            let patient = Rest { until: Instant::now() + LINGER, waker: rest.waker.clone() };
+            return if let Poll::Ready(item) = patient.item(queue) { item } else { None };
         }
         rest.until = Instant::now() + begun.elapsed() * IDLE_REST;
     }

@@ -1,14 +1,14 @@
 //! Threads for blocking reads, so that the async threads never wait for the disk.
 //!
 //! Reads wait in a fair order, and each flow pays for the time that its reads took. A read waits only as long as its caller
-//! does, so the limits on calls also limit the queue.
+//! does, so the limits on calls also limit the queue. Threads start with the first reads, and end when none comes.
 
-use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::{ASIDE, Threads, give_way};
@@ -20,17 +20,22 @@ const READERS: usize = 2;
 /// The microseconds that a flow pays for a read in advance, so that it does not get all threads while the time is unknown.
 const ADVANCE_MICROS: u64 = 20;
 
-/// Runs blocking reads off the async threads. The threads end with the last clone.
+/// How long a thread waits for another read before it ends, and the pool before it tries again to start one.
+pub(super) const LINGER: Duration = Duration::from_secs(3);
+
+/// Runs blocking reads off the async threads; clones share them.
 #[derive(Clone)]
 pub struct ReaderPool {
     /// `None` in the simulator.
-    open: Option<Arc<Open>>,
+    jobs: Option<Arc<Jobs>>,
 }
 
-struct Open(Arc<Jobs>);
-
-#[derive(Default)]
 struct Jobs {
+    name: &'static str,
+    threads_max: usize,
+    nice: i32,
+    /// Starts the threads, which would otherwise inherit the low priority of some callers.
+    runtime: Handle,
     waiting: Mutex<Waiting>,
     arrived: Condvar,
 }
@@ -38,7 +43,9 @@ struct Jobs {
 #[derive(Default)]
 struct Waiting {
     queue: Queue<Job>,
-    is_closed: bool,
+    threads: usize,
+    /// The threads that wait for a job.
+    idle: usize,
 }
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -47,34 +54,21 @@ type Job = Box<dyn FnOnce() + Send>;
 struct Queued<'a>(&'a Jobs, Ticket);
 
 impl ReaderPool {
-    /// Starts the readers. In the simulator, a read runs in its caller's task, after other tasks had a turn.
-    pub fn start(threads: Threads) -> io::Result<Self> {
+    /// A pool of readers. In the simulator, a read runs in its caller's task, after other tasks had a turn.
+    pub(crate) fn new(threads: Threads) -> Self {
         Self::of(threads, "reader", READERS, 0)
     }
 
-    /// Starts one reader for work that nothing waits for: it gives way to every other thread.
-    pub fn start_aside(threads: Threads) -> io::Result<Self> {
+    /// One reader for work that nothing waits for: it gives way to every other thread.
+    pub(crate) fn aside(threads: Threads) -> Self {
         Self::of(threads, "aside", 1, ASIDE)
     }
 
-    /// Starts one reader with this name.
-    pub(crate) fn start_single(threads: Threads, name: &str) -> io::Result<Self> {
-        Self::of(threads, name, 1, 0)
-    }
-
-    fn of(threads: Threads, name: &str, count: usize, nice: i32) -> io::Result<Self> {
-        if threads == Threads::Simulated {
-            return Ok(Self { open: None });
-        }
-        let open = Open(Arc::default());
-        for reader in 0..count {
-            let jobs = Arc::clone(&open.0);
-            std::thread::Builder::new().name(format!("{name}-{reader}")).spawn(move || {
-                give_way(nice);
-                jobs.work_off();
-            })?;
-        }
-        Ok(Self { open: Some(Arc::new(open)) })
+    /// A pool with this name, number of threads and nice value.
+    pub(crate) fn of(threads: Threads, name: &'static str, threads_max: usize, nice: i32) -> Self {
+        let (runtime, (waiting, arrived)) = (Handle::current(), Default::default());
+        let jobs = Jobs { name, threads_max, nice, runtime, waiting, arrived };
+        Self { jobs: (threads == Threads::Os).then(|| Arc::new(jobs)) }
     }
 
     /// Runs a blocking read of the member itself, unless its caller has gone by the time it is its turn. Returns `None` only
@@ -92,7 +86,7 @@ impl ReaderPool {
         flow: Flow,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let Some(Open(jobs)) = self.open.as_deref() else {
+        let Some(jobs) = &self.jobs else {
             // Other tasks go on meanwhile, as they would during a real read.
             tokio::task::yield_now().await;
             return Some(read());
@@ -101,9 +95,15 @@ impl ReaderPool {
         let (sender, receiver) = oneshot::channel();
         // The caller may have gone meanwhile, so the answer may be unwanted.
         let job: Job = Box::new(move || drop(sender.send(read())));
-        let _queued = Queued(jobs, jobs.lock().queue.push(flow, ADVANCE_MICROS, job));
-        jobs.arrived.notify_one();
+        let _queued = Queued(jobs, jobs.push(flow, job));
         receiver.await.ok()
+    }
+
+    /// Queues work that no caller waits for. The simulator has no such work.
+    pub(super) fn spawn(&self, work: impl FnOnce() + Send + 'static) {
+        if let Some(jobs) = &self.jobs {
+            jobs.push(Flow::OWN, Box::new(work));
+        }
     }
 
     /// Like [`Self::run`], but a write that the next start needs happens even if its caller is cancelled.
@@ -117,13 +117,38 @@ impl ReaderPool {
 }
 
 impl Jobs {
-    fn work_off(&self) {
+    fn push(self: &Arc<Self>, flow: Flow, job: Job) -> Ticket {
         let mut waiting = self.lock();
-        while !waiting.is_closed {
-            let Some((ticket, job)) = waiting.queue.pop() else {
-                waiting = self.arrived.wait(waiting).unwrap_or_else(PoisonError::into_inner);
-                continue;
-            };
+        let is_second = !waiting.queue.is_empty();
+        let ticket = waiting.queue.push(flow, ADVANCE_MICROS, job);
+        if (is_second || waiting.idle == 0) && waiting.threads < self.threads_max {
+            self.runtime.spawn(Arc::clone(self).start_thread(waiting.threads));
+            waiting.threads += 1;
+        }
+        drop(waiting);
+        self.arrived.notify_one();
+        ticket
+    }
+
+    async fn start_thread(self: Arc<Self>, number: usize) {
+        loop {
+            let thread = std::thread::Builder::new().name(format!("{}-{number}", self.name));
+            let jobs = Arc::clone(&self);
+            let Err(error) = thread.spawn(move || jobs.work_off()) else { return };
+            tracing::warn!(%error, "cannot start a thread, so reads wait; raise the limit of processes");
+            tokio::time::sleep(LINGER).await;
+        }
+    }
+
+    fn work_off(&self) {
+        give_way(self.nice);
+        let mut waiting = self.lock();
+        loop {
+            waiting.idle += 1;
+            let waited = self.arrived.wait_timeout_while(waiting, LINGER, |it| it.queue.is_empty());
+            waiting = waited.unwrap_or_else(PoisonError::into_inner).0;
+            waiting.idle -= 1;
+            let Some((ticket, job)) = waiting.queue.pop() else { return waiting.threads -= 1 };
             drop(waiting);
             let begun = Instant::now();
             job();
@@ -147,13 +172,6 @@ impl Drop for Queued<'_> {
     }
 }
 
-impl Drop for Open {
-    fn drop(&mut self) {
-        self.0.lock().is_closed = true;
-        self.0.arrived.notify_all();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
@@ -165,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_outlives_its_caller() {
-        let readers = ReaderPool::of(Threads::Os, "test", 1, 0).unwrap();
+        let readers = ReaderPool::of(Threads::Os, "test", 1, 0);
         let (end, until_end) = std::sync::mpsc::channel::<()>();
         let mut long = Box::pin(readers.run(move || until_end.recv()));
         assert!((&mut long).now_or_never().is_none());
@@ -177,7 +195,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_nobody_waits_for_any_more_is_not_begun() {
-        let readers = ReaderPool::of(Threads::Os, "test", 1, 0).unwrap();
+        let readers = ReaderPool::of(Threads::Os, "test", 1, 0);
         let (end, until_end) = std::sync::mpsc::channel::<()>();
         let mut long = Box::pin(readers.run(move || until_end.recv()));
         assert!((&mut long).now_or_never().is_none());
@@ -194,7 +212,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_does_not_wait_for_the_backlog_of_another() {
-        let readers = ReaderPool::of(Threads::Os, "test", 1, 0).unwrap();
+        let readers = ReaderPool::of(Threads::Os, "test", 1, 0);
         let (end, until_end) = std::sync::mpsc::channel::<()>();
         let mut long = Box::pin(readers.run(move || until_end.recv()));
         assert!((&mut long).now_or_never().is_none());

@@ -1,11 +1,17 @@
-//! The life of a connection: it ends when the client leaves, when the member stops, or when it is old.
+//! The life of a connection: it ends when the client leaves, when the member stops or dismisses it, or when it is old.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use rand::RngExt as _;
 
 use crate::shutdown::Shutdown;
+use crate::transport::BoxFuture;
+
+/// Is called for each new connection. When its future returns, the client is asked to use another connection.
+pub type Dismissal = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// How old connections may become. A balancer chooses a member only for a new connection, so without a limit, a member
 /// that was away gets no load back.
@@ -24,6 +30,7 @@ impl Age {
         mut connection: Pin<&mut C>,
         end: fn(Pin<&mut C>),
         shutdown: &Shutdown,
+        dismissal: Option<&Dismissal>,
     ) -> hyper::Result<()> {
         let is_old = tokio::select! {
             // The connection is polled first, so that it reads a request that has arrived. If it had read nothing, the
@@ -31,6 +38,7 @@ impl Age {
             biased;
             ended = connection.as_mut() => return ended,
             () = shutdown.begun() => false,
+            Some(()) = OptionFuture::from(dismissal.map(|it| it())) => false,
             () = after(self.max.map(varied)) => true,
         };
         // For HTTP/2, this sends GOAWAY: running requests continue, and the client sends new ones elsewhere.

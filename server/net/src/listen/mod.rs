@@ -32,7 +32,7 @@ use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-pub use self::age::Age;
+pub use self::age::{Age, Dismissal};
 use self::begun::{Begun, HTTP2_PREFACE, Speech};
 use self::gathered::gathering;
 use self::guard::Admitted;
@@ -67,7 +67,7 @@ pub enum BindError {
 }
 
 /// Limits of the connections of a port.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ConnectionLimits {
     /// Maximum number of open connections. Further ones are closed at once.
     pub connections_max: usize,
@@ -81,6 +81,8 @@ pub struct ConnectionLimits {
     pub keepalive_timeout: Duration,
     /// How old connections may become.
     pub age: Age,
+    /// When connections end sooner.
+    pub dismissal: Option<Dismissal>,
     /// Time that running requests have to finish when the member stops.
     pub drain_deadline: Duration,
     /// Whether clients may use HTTP/2. Otherwise their connections are closed.
@@ -102,6 +104,7 @@ impl ConnectionLimits {
             keepalive_interval,
             keepalive_timeout,
             age: Age::default(),
+            dismissal: None,
             drain_deadline: DRAIN_DEADLINE,
             serves_http2: true,
         }
@@ -333,7 +336,7 @@ async fn connection(
             Speech::Http2 if !limits.serves_http2 => Ok(()),
             Speech::Http2 => http2(begun, services, &shutdown, &limits).await,
             // The answer to anything else is that the request is malformed.
-            Speech::Http1 | Speech::Tls => http1(begun, services, &shutdown, limits.age).await,
+            Speech::Http1 | Speech::Tls => http1(begun, services, &shutdown, &limits).await,
         }
     };
     let ended = tokio::select! {
@@ -353,7 +356,7 @@ async fn http1(
     io: Begun,
     services: Introducing,
     shutdown: &Shutdown,
-    age: Age,
+    limits: &ConnectionLimits,
 ) -> hyper::Result<()> {
     let connection = std::pin::pin!(
         http1::Builder::new()
@@ -367,7 +370,10 @@ async fn http1(
             // A WebSocket begins as a request.
             .with_upgrades()
     );
-    age.limit(connection, |it| it.graceful_shutdown(), shutdown).await
+    limits
+        .age
+        .limit(connection, |it| it.graceful_shutdown(), shutdown, limits.dismissal.as_ref())
+        .await
 }
 
 async fn http2(
@@ -393,7 +399,10 @@ async fn http2(
                 .keep_alive_timeout(limits.keepalive_timeout)
                 .serve_connection(TokioIo::new(io), services)
         );
-        limits.age.limit(connection, |it| it.graceful_shutdown(), shutdown).await
+        limits
+            .age
+            .limit(connection, |it| it.graceful_shutdown(), shutdown, limits.dismissal.as_ref())
+            .await
     })
     .await
 }

@@ -12,7 +12,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 
 /// Interval of [`tick`]; shorter than any timeout of a request.
-const TICK: Duration = Duration::from_millis(50);
+const TICK: Duration = Duration::from_millis(900);
 
 /// Threads that run until the process ends; clones share them. Without any, the thread that accepts a connection serves
 /// it.

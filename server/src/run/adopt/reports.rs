@@ -122,6 +122,7 @@ pub(super) async fn hear(
 
 /// Finds out which program answers at a peer URL.
 pub(super) async fn ask(dialer: &Dialer, url: &str) -> anyhow::Result<Peer> {
+    dialer.look_up(&[url.to_owned()]).await;
     let url = Url::parse(url)?;
     let asked = async {
         let response = fetch(dialer, &url, PATH).await?;

@@ -189,6 +189,16 @@ impl Flusher {
         })
     }
 
+    /// Whether queued work waits for free space.
+    pub(super) fn is_starved(&self) -> bool {
+        self.starved
+    }
+
+    /// Whether the next step writes a frame.
+    pub fn has_work(&self) -> bool {
+        !self.starved && !self.shared.memory().queue.is_empty()
+    }
+
     /// Blocks until something is queued. Returns false if the time ran out first.
     pub fn wait(&self, timeout: Duration) -> bool {
         let memory = self.shared.memory();

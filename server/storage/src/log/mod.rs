@@ -42,7 +42,7 @@ pub use error::LogError;
 pub use flusher::{Activity, Flusher, Step};
 use segment::{Folder, Segment};
 pub use stored_vote::{StoredVote, StoredVoteError};
-pub use thread::spawn;
+pub use thread::{IDLE, spawn};
 use work::Work;
 
 /// Limit on the length of a vote, so that a segment's head fits into one sector.

@@ -9,7 +9,10 @@ use super::flusher::{Flusher, Step};
 
 /// How long the thread waits for work before it writes a committed position that no frame contained, and before it
 /// retries on a full disk.
-const IDLE: Duration = Duration::from_millis(100);
+pub const IDLE: Duration = Duration::from_millis(100);
+
+/// The same after a long time without work, so that an idle member rarely wakes.
+const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the flusher on its own thread until the log is closed. If it ends for another reason, `on_fatal` receives the
 /// reason.
@@ -26,12 +29,16 @@ pub fn spawn(
 
 fn run(mut flusher: Flusher) -> Result<(), LogError> {
     let shared = flusher.shared();
+    let mut idle = IDLE;
     loop {
         if shared.memory().closing {
             return flusher.close();
         }
-        if flusher.step()? == Step::Idle && !flusher.wait(IDLE) {
+        if flusher.step()? == Step::Worked {
+            idle = IDLE;
+        } else if !flusher.wait(idle) {
             flusher.step_after_idle()?;
+            idle = if flusher.is_starved() { IDLE } else { IDLE_MAX.min(2 * idle) };
         }
     }
 }

@@ -41,7 +41,7 @@ pub const AUDIT: &str = "kvd::audit";
 const QUIETED: [&str; 7] = ["openraft", "h2", "hyper", "tonic", "tower", "sled", "opentelemetry"];
 
 /// Modules whose warnings repeat ours. Many times a second they report a member that does not answer, and they report
-/// each step of an election. `tasks/contact.rs` logs the former once, and the leader.
+/// each step of an election. `tasks/news.rs` logs the former once, and the leader.
 const REPEATING: [&str; 4] = [
     "openraft::core::heartbeat",
     "openraft::core::raft_core",

@@ -21,6 +21,7 @@ pub struct MemberFigures {
     handovers: Family<Label, Counter>,
     handover_age_seconds: Family<NamedLabel, Gauge<f64, AtomicU64>>,
     state_differs: Family<Label, Gauge>,
+    reachable: Family<Label, Gauge>,
     lag: Family<Label, Gauge>,
     silent_seconds: Family<Label, Gauge<f64, AtomicU64>>,
     snapshot_bytes: Family<Label, Gauge>,
@@ -61,6 +62,11 @@ impl MemberFigures {
             "kvd_state_hash_diverged",
             "Whether a member's state is known here to differ from the majority's",
             self.state_differs.clone(),
+        );
+        registry.register(
+            "kvd_member_reachable",
+            "Whether another member responds to this one, from a distance that --election-timeout allows",
+            self.reachable.clone(),
         );
         registry.register(
             "kvd_member_lag_entries",
@@ -118,6 +124,14 @@ impl MemberFigures {
         self.state_differs.clear();
         for (member, differs) in members {
             self.state_differs.get_or_create(&[("member", member)]).set(i64::from(differs));
+        }
+    }
+
+    /// Sets for each other member whether this one reaches it.
+    pub fn set_reachable(&self, members: impl Iterator<Item = (String, bool)>) {
+        self.reachable.clear();
+        for (member, is_reachable) in members {
+            self.reachable.get_or_create(&[("member", member)]).set(i64::from(is_reachable));
         }
     }
 

@@ -3,7 +3,8 @@
 use serde_json::Value;
 
 /// Warnings that only report a slow machine.
-const SLOW: [&str; 7] = [
+const SLOW: [&str; 8] = [
+    "the round trip to this member is too long",
     "slow request",
     "apply request took too long",
     "slow fdatasync",

@@ -5,10 +5,14 @@ use std::ops::Range;
 use tonic::Code;
 
 use super::calls::Call;
-use super::{Drill, Victim};
+use super::{Drill, HICCUP_MS, Victim};
+use crate::fault::sickness::Sickness;
 
-/// Milliseconds after which a sick member fails its health checks, and no write waits there any more.
+/// Milliseconds after which a sick member fails its health checks.
 const NOTICED_MS: u64 = 1_000;
+
+/// Milliseconds after which no write waits there any more.
+const REFUSED_MS: u64 = 4_500;
 
 /// Milliseconds that a sick member may take to refuse a write.
 const REFUSAL_MS: u64 = 100;
@@ -107,7 +111,15 @@ impl Course {
             let calls = select(calls, self.back_ms..u64::MAX, is_victim);
             findings.all(&format!("a cured member {what}"), &calls, Call::succeeded);
         }
-        if !self.drill.fails_fast {
+        let Drill { victim, sickness, lasts_ms, .. } = self.drill;
+        if victim == Victim::Follower
+            && matches!(sickness, Sickness::Stalled(_))
+            && lasts_ms <= HICCUP_MS
+        {
+            let writes = select(&self.writes, self.sick_ms..u64::MAX, is_victim);
+            findings.all("a hiccup fails no write", &writes, Call::succeeded);
+        }
+        if !self.drill.sheds_clients {
             return;
         }
         let noticed_ms = self.sick_ms + NOTICED_MS;
@@ -116,7 +128,8 @@ impl Course {
         let writes = select(&self.writes, self.sick_ms..self.cured_ms, is_victim);
         findings.all("a sick member responds at once", &writes, |write| {
             let mut codes = write.error.iter().map(|(code, _)| code);
-            write.begun_ms + write.took_ms <= noticed_ms.max(write.begun_ms) + REFUSAL_MS
+            write.begun_ms + write.took_ms
+                <= (self.sick_ms + REFUSED_MS).max(write.begun_ms) + REFUSAL_MS
                 && codes.all(|code| matches!(code, Code::Unavailable | Code::ResourceExhausted))
         });
     }

@@ -27,7 +27,7 @@ impl Nemesis {
         }
         let is_healthy = |member| !bad_disks.contains(&member) && self.is_intact(member);
         let healthy = (0..members).map(is_healthy).collect();
-        Condition { healthy, bad_disks, impaired, strikes: self.strikes }
+        Condition { healthy, impaired, strikes: self.strikes }
     }
 
     /// Whether a member runs as a voter, and has all its data.

@@ -1,6 +1,6 @@
 //! Faults and their times, drawn from the seed; each run has only some kinds (swarm testing).
 //!
-//! - [`network`]: links that are cut, or hold back, lose or delay messages.
+//! - [`network`]: links that are cut, or hold back, lose or delay messages; processes that are paused.
 //! - [`node`]: processes that die, machines that lose power, members that are stopped.
 //! - [`disk`]: devices that are slow, fail, fill up, corrupt or misread data; checkpoints that are lost.
 //! - [`clock`]: clocks that jump ahead or run fast, or stand still.
@@ -24,14 +24,13 @@ pub mod node;
 pub mod set_back;
 pub mod sickness;
 
-use std::time::Duration;
-
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use turmoil::Sim;
 
 use self::sickness::Sickness;
 use crate::client::CLIENTS;
+use crate::geography::Geography;
 use crate::machine::{Cut, Leaves, Machine, Stop};
 use crate::net::NAMES;
 use crate::report::Coverage;
@@ -57,6 +56,8 @@ pub enum Kind {
     Sick(Sickness),
     /// All disks are equally slow.
     AllSlow,
+    /// A process that does not run for a while.
+    Pause,
 }
 
 impl Kind {
@@ -143,8 +144,7 @@ const FULL: &str = "no storage space";
 pub struct Nemesis {
     rng: StdRng,
     kinds: Vec<Kind>,
-    /// Maximum latency of a link without a fault.
-    latency_max: Duration,
+    geography: Geography,
     period_ms: u64,
     next_ms: u64,
     /// Number of faults so far.
@@ -174,7 +174,7 @@ pub struct Nemesis {
 impl Nemesis {
     /// Causes these kinds of faults on these machines.
     #[must_use]
-    pub fn new(seed: u64, kinds: Vec<Kind>, machines: Vec<Machine>, latency_max: Duration) -> Self {
+    pub fn new(seed: u64, kinds: Vec<Kind>, machines: Vec<Machine>, geography: Geography) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let period_ms = rng.random_range(200..1200);
         // Some runs have time to start up, others have faults from the beginning.
@@ -185,7 +185,7 @@ impl Nemesis {
         Self {
             rng,
             kinds,
-            latency_max,
+            geography,
             period_ms,
             next_ms,
             strikes: 0,
@@ -289,6 +289,7 @@ impl Nemesis {
             Kind::SetBack => self.prepare_set_back(sim, now_ms),
             Kind::Sick(sickness) => self.sicken(sim, sickness, until),
             Kind::AllSlow => self.slow_all(until),
+            Kind::Pause => self.pause(sim, until),
         }
     }
 

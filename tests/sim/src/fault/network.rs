@@ -71,7 +71,7 @@ impl Nemesis {
             Fault::Slow => {
                 self.coverage.count("slow links");
                 let latency = Duration::from_millis(self.rng.random_range(20..200));
-                sim.set_link_max_message_latency(from, to, latency);
+                self.geography.delay(sim, from, to, latency);
             }
         }
         self.ends.push((until, End::Link(from, to)));
@@ -86,6 +86,21 @@ impl Nemesis {
         }
         self.coverage.count("leaders held back");
         for (from, to) in self.links(leader) {
+            sim.hold(from, to);
+            self.ends.push((until, End::Link(from, to)));
+        }
+    }
+
+    /// Pauses a member's process: it sends and reads nothing, and learns afterwards how long that was.
+    pub(super) fn pause(&mut self, sim: &mut Sim<'_>, until: u64) {
+        self.coverage.count("paused processes");
+        let leader =
+            self.machines.iter().position(Machine::leads).filter(|_| self.rng.random_bool(0.5));
+        let member = leader.unwrap_or_else(|| self.any());
+        self.machines[member].pause_until(Duration::from_millis(until));
+        for (from, to) in
+            self.links(member).into_iter().chain(CLIENTS.map(|it| (NAMES[member], it)))
+        {
             sim.hold(from, to);
             self.ends.push((until, End::Link(from, to)));
         }
@@ -121,6 +136,6 @@ impl Nemesis {
         sim.release(from, to);
         sim.repair(from, to);
         sim.set_link_fail_rate(from, to, 0.0);
-        sim.set_link_max_message_latency(from, to, self.latency_max);
+        self.geography.restore(sim, from, to);
     }
 }

@@ -10,13 +10,13 @@ use kvd_config::{AuthConfig, Url};
 use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 use kvd_core::members::Rules;
 use kvd_core::state::{Options as StateOptions, State as StoredState};
-use kvd_member::Dialer;
 use kvd_member::config::{MemberConfig, NodeLimits, World};
 use kvd_member::fatal::{FatalSignal, Restart};
 use kvd_member::lifecycle::{self, Identified, Ids, InitialCluster, Misfit, Refusal, StartError};
 use kvd_member::node::Node;
 use kvd_member::stores::LiveState;
 use kvd_member::threads::Threads;
+use kvd_member::{Dialer, Timing};
 use kvd_net::listen::{self, ConnectionLimits, Endpoint, Guard, Port};
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::datadir::DataDir;
@@ -29,7 +29,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
-use super::{CLIENT_PORT, DATA_DIR, Machine, MachineState, Stop, id};
+use super::{CLIENT_PORT, DATA_DIR, Machine, MachineState, Stop, id, now};
 use crate::encryption;
 use crate::net::{NAMES, SimNet, certified};
 
@@ -95,7 +95,8 @@ impl Machine {
 
     async fn start(&self, fatal: &FatalSignal, shutdown: &Shutdown) -> Result<Arc<Node>, String> {
         let text = |error: &dyn std::error::Error| error.to_string();
-        let (identified, data_dir) = self.identify().await.map_err(|e| text(&e))?;
+        let dialer = self.dialer();
+        let (identified, data_dir) = self.identify(&dialer).await.map_err(|e| text(&e))?;
         let config = self.config(identified.ids.members.clone());
         let (acceptor, _) = self.both_ends();
         let guard = Guard::new(Endpoint::Peer, acceptor, false, TlsMeters::default());
@@ -103,9 +104,13 @@ impl Machine {
             let url = Url::parse(&urls[0]).map_err(|e| text(&e))?;
             Port::bind(&net, &url, &guard).await.map_err(|e| text(&e))
         };
-        let peers = bind(SimNet(self.gate.clone()), self.peer_url(self.index)).await?;
+        let peers = bind(
+            SimNet { gate: self.gate.clone(), ..SimNet::default() },
+            self.peer_url(self.index),
+        )
+        .await?;
         let clients = bind(SimNet::default(), url(self.index, CLIENT_PORT)).await?;
-        let (world, seed) = self.world(&data_dir, fatal, shutdown).map_err(|e| text(&e))?;
+        let (world, seed) = self.world(&data_dir, dialer, fatal, shutdown).map_err(|e| text(&e))?;
         let state = StoredState::open(world.stores.live(), StateOptions::DEFAULT);
         let state = state.map_err(|e| text(&e))?;
         let live = LiveState { state, broken: self.state().broken.clone() };
@@ -149,15 +154,18 @@ impl Machine {
     }
 
     fn dialer(&self) -> Dialer {
-        Dialer::new(Arc::new(SimNet::default()), self.both_ends().1)
+        let net =
+            SimNet { look_up: Duration::from_millis(self.flags.look_up_ms), ..SimNet::default() };
+        let timing = Timing::new(self.flags.heartbeat_ms, self.flags.election_ms);
+        Dialer::new(Arc::new(net), self.both_ends().1, timing)
     }
 
     /// Its `--initial-…` flags. Ids follow from the index instead of a hash, so that logs are easy to read.
-    fn initial_cluster(&self) -> InitialCluster {
+    fn initial_cluster(&self, dialer: Dialer) -> InitialCluster {
         let indexes = 0..self.flags.members.max(self.index + 1);
         let members = indexes.clone().map(|index| (id(index), self.peer_url(index))).collect();
         InitialCluster {
-            dialer: self.dialer(),
+            dialer,
             named: indexes.map(|index| (NAMES[index].to_owned(), self.peer_url(index))).collect(),
             own_urls: self.peer_url(self.index),
             founder: Ids { cluster_id: CLUSTER, member_id: id(self.index), members },
@@ -166,14 +174,14 @@ impl Machine {
     }
 
     /// Locks the data directory, and settles the member's ids.
-    async fn identify(&self) -> Result<(Identified, DataDir), StartError> {
+    async fn identify(&self, dialer: &Dialer) -> Result<(Identified, DataDir), StartError> {
         let flags = lifecycle::Flags {
             joins: self.index >= self.flags.members,
             force_new_cluster: self.state().goes_on_alone,
             described: CLUSTER,
             ..lifecycle::Flags::default()
         };
-        let initial = self.initial_cluster();
+        let initial = self.initial_cluster(dialer.clone());
         let incarnation = Incarnation(self.state().incarnation);
         let disk = Arc::new(self.state().disk.clone());
         let mut data_dir = DataDir::open(disk, DATA_DIR.as_ref())?;
@@ -233,6 +241,7 @@ impl Machine {
     fn world(
         &self,
         data_dir: &DataDir,
+        dialer: Dialer,
         fatal: &FatalSignal,
         shutdown: &Shutdown,
     ) -> std::io::Result<(World, u64)> {
@@ -243,17 +252,18 @@ impl Machine {
         let (slow, stalled) = (Arc::clone(&self.state), Arc::clone(&self.state));
         let disk = Arc::clone(data_dir.disk());
         let (room, space) = watch_space(&disk)?;
-        let measured = Arc::clone(&room);
+        let (measured, paused) = (Arc::clone(&room), self.clone());
         let world = World {
             clients: tokio::runtime::Handle::current(),
             traces: Traces::default(),
             meters: Meters::default(),
             threads: Threads::Simulated,
-            dialer: self.dialer(),
+            dialer,
             disk,
             wal: data_dir.wal().to_owned(),
             sync_delay: Arc::new(move || sync_delay(&slow)),
             checkpoint_delay: Arc::new(move || checkpoint_delay(&stalled)),
+            pause: Arc::new(move || paused.state().paused_until.saturating_sub(now())),
             segment_bytes: SEGMENT_BYTES,
             markers: data_dir.markers(),
             stores: Arc::new(state.stores.clone()),

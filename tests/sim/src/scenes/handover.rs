@@ -9,6 +9,7 @@ use kvd_core::command::RangeQuery;
 use kvd_core::range::KeyRange;
 use kvd_core::view::Access;
 use kvd_member::handover::Reason;
+use kvd_member::health::Sickness;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::insight::SurveyRequest;
@@ -175,13 +176,19 @@ fn a_snapshot_does_not_prove_that_a_write_is_absent() {
 
 fn is_named_slow(machine: &Machine, member: usize) -> bool {
     let sick = machine.node().map(|node| node.handovers().sick).unwrap_or_default();
-    sick.get(&id(member)) == Some(&Reason::DiskSlow)
+    sick.get(&id(member)) == Some(&Reason::Sick(Sickness::DiskSlow))
 }
 
-/// Makes a member's disk slow, and waits until all members know it.
+/// Makes a member's disk slow, and writes until all members know it.
 fn slow_down(scene: &mut Scene, member: usize) {
     scene.machines[member].add_to_syncs(60);
-    scene.until("all know", |machines| machines.iter().all(|it| is_named_slow(it, member)));
+    let leader = scene.leader();
+    let are_told = (0..200).any(|_| {
+        scene.put(leader).expect("all run");
+        scene.machines.iter().all(|it| is_named_slow(it, member))
+    });
+    assert!(are_told, "no member is named as slow");
+    scene.pass(SECOND / 4);
 }
 
 fn a_slow_member_leaves_elections_to_a_healthy_one() {
@@ -210,7 +217,10 @@ fn a_slow_member_leads_while_it_alone_has_the_last_write() {
     scene.until("it hands over", |machines| machines[behind].leads());
     scene.pass(SECOND);
     let record = scene.machines[behind].node().expect("it runs").handovers();
-    assert_eq!(record.last.map(|it| (it.from, it.reason)), Some((id(slow), Reason::DiskSlow)));
+    assert_eq!(
+        record.last.map(|it| (it.from, it.reason)),
+        Some((id(slow), Reason::Sick(Sickness::DiskSlow)))
+    );
 }
 
 /// The reason that a member reports for the first leader after this term.

@@ -174,6 +174,7 @@ enum Step {
     Pass(u64),
     /// A client sends a renewal to the leader.
     Renew,
+    RenewUnlogged,
     /// A follower applies the log up to this entry.
     Apply(usize),
     /// A follower restarts.
@@ -188,6 +189,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (1_u64..1_500).prop_map(Step::Pass),
         6 => Just(Step::Renew),
+        3 => Just(Step::RenewUnlogged),
         4 => (0_usize..3).prop_map(Step::Apply),
         1 => (0_usize..3).prop_map(Step::Restart),
         1 => Just(Step::Note),
@@ -207,6 +209,8 @@ struct World {
     leader: usize,
     /// When the last acknowledged renewal arrived.
     renewed: u64,
+    /// When the last renewal without the log was, since the last one in the log.
+    unlogged: Option<u64>,
     /// When the leader applied the last renewal in the log.
     entry: u64,
     /// The member has restarted since, so it uses recorded times, and the lease can end later.
@@ -227,6 +231,7 @@ impl World {
             proposed_before: [0; 3],
             leader: 0,
             renewed: 0,
+            unlogged: None,
             entry: 0,
             restarted: [false; 3],
         }
@@ -256,7 +261,7 @@ impl World {
                 self.log.push((leader, None));
                 self.apply(leader);
                 self.members[leader].end_renewal(A, Some(now));
-                self.entry = self.now;
+                (self.entry, self.unlogged) = (self.now, None);
                 self.restarted = [false; 3];
             }
             Standing::Overdue | Standing::Unknown => return,
@@ -268,6 +273,12 @@ impl World {
         match step {
             Step::Pass(ms) => self.now += ms,
             Step::Renew => self.renew(),
+            Step::RenewUnlogged => {
+                let granted = self.members[self.leader].renew_unlogged(A, at(self.now));
+                if granted.is_some() && self.log.last().is_none_or(|(_, noted)| noted.is_none()) {
+                    (self.renewed, self.unlogged) = (self.now, Some(self.now));
+                }
+            }
             Step::Apply(member) => self.apply(member),
             Step::Restart(member) => {
                 if member != self.leader {
@@ -295,6 +306,13 @@ impl World {
             Step::Lead(member) => {
                 self.apply(member);
                 self.leader = member;
+                let (age, noted) =
+                    (self.unlogged.map(|it| self.now - it), self.log.last().and_then(|it| it.1));
+                self.members[member].allow_for_unlogged(
+                    at(age.unwrap_or(self.now)),
+                    at(self.now),
+                    |_| noted,
+                );
             }
         }
     }
@@ -302,7 +320,8 @@ impl World {
     /// Any member that could lead now, having applied everything, ends the lease neither early nor much too late.
     fn check(&mut self) {
         for member in 0..3 {
-            if self.applied[member] < self.log.len() {
+            let must_ask = self.unlogged.is_some() && member != self.leader;
+            if self.applied[member] < self.log.len() || must_ask {
                 continue;
             }
             let ends = self.members[member].next().unwrap();

@@ -5,11 +5,10 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
-use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use kvd_proto::peer::ProposeRequest;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Attempt, Failed, Handed, ToLeader, from_outcome, proposals};
 use crate::peer::link::Link;
@@ -156,12 +155,15 @@ impl Open {
         let link = tokio::select! {
             biased;
             opened = timeout(to_leader.timeout, opening) => opened.ok()?.ok()?,
-            () = raft.superseded(leadership, Duration::ZERO) => return None,
+            _ = raft.superseded(leadership) => return None,
         };
         let receipts = link.honors_claims().then(|| raft.receipts().clone());
-        // With tickets, the log shows the outcomes under the next leader.
-        let last_word = if receipts.is_some() { Duration::ZERO } else { to_leader.last_word };
-        let lost = Box::pin(async move { raft.superseded(leadership, last_word).await });
+        // With tickets, the log shows the outcomes under the next leader. Without them, only the old one knows.
+        let last_word = receipts.is_none().then(|| to_leader.peers.timing().brief());
+        let lost = Box::pin(async move {
+            raft.superseded(leadership).await;
+            OptionFuture::from(last_word.map(sleep)).await;
+        });
         Some(Self { leadership, link, receipts, lost })
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{Answer, Answers, Network, outcome, unreachable};
 use crate::limits::{APPENDS_UNDER_WAY_MAX, SLOW_LINE_BYTES_PER_MS};
 use crate::peer::link::Link;
-use crate::peer::pool::{CallError, until};
+use crate::peer::pool::CallError;
 use crate::raft::types::{RaftLogId, TypeConfig};
 use crate::raft::wire;
 
@@ -90,23 +90,14 @@ impl UnderWay {
         self.requests.len() < APPENDS_UNDER_WAY_MAX
     }
 
-    /// When the next answer is due.
-    fn deadline(&self) -> Option<Instant> {
-        self.requests.front().map(|oldest| oldest.at.max(self.answered_at) + oldest.limit)
+    /// Since when the next answer is awaited, and how long it may take.
+    fn deadline(&self) -> Option<(Instant, Duration)> {
+        self.requests.front().map(|oldest| (oldest.at.max(self.answered_at), oldest.limit))
     }
 
     fn answered(&mut self) -> Option<Sent> {
         self.answered_at = Instant::now();
         self.requests.pop_front()
-    }
-
-    /// Whether the next answer says everything that the answer to this request says, and for a later time.
-    ///
-    /// openraft applies an answer to every request that ends with the same entry, and concludes that this member was
-    /// still followed when the last of them was sent; reads rely on that. The commit index is sent later than the
-    /// entry, so only the answer to that later request confirms the later time.
-    fn is_repeated_by_next(&self, answered: &Sent) -> bool {
-        self.requests.front().is_some_and(|next| next.last == answered.last)
     }
 }
 
@@ -116,6 +107,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         while self.state != PipelineState::Broken {
             let deadline = self.under_way.deadline();
             let takes_more = self.state == PipelineState::Open && self.under_way.has_room();
+            let (since, limit) = deadline.unwrap_or((self.under_way.answered_at, Duration::ZERO));
             let answer = tokio::select! {
                 biased;
                 reply = reply(&mut self.link), if deadline.is_some() => {
@@ -128,7 +120,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
                         Ok(None)
                     }
                 },
-                () = until(deadline), if deadline.is_some() => self.overdue(),
+                () = self.network.peers.presence().sleep(since, limit), if deadline.is_some() => self.overdue(),
                 else => return None,
             };
             let answer = answer.unwrap_or_else(|error| {
@@ -175,7 +167,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         }
         let link = match self.link.take() {
             Some(link) => link,
-            None => self.network.open_link().await.map_err(unreachable)?,
+            None => self.network.take_link().await.map_err(unreachable)?,
         };
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let request = wire::to_append(request);
@@ -183,19 +175,17 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         // A large entry takes long on a slow line. If it were given up too early, it would be sent again for ever, and
         // all later writes would wait.
         let slow = Duration::from_millis(bytes / SLOW_LINE_BYTES_PER_MS);
-        let limit = self.network.append_timeout + slow;
+        let limit = self.network.peers.timing_to(self.network.target).call() + slow;
         self.under_way.requests.push_back(Sent { previous, last, at: Instant::now(), limit });
         self.link.insert(link).send(request).map_err(unreachable)
     }
 
-    /// The outcome of the oldest request; `None` if the next answer says the same and more.
+    /// The outcome of the oldest request.
     fn answered(&mut self, reply: AppendReply) -> Option<Answer> {
         let sent = self.under_way.answered()?;
         let answer = outcome(reply, sent.previous, sent.last);
         if !matches!(&answer, Ok(Ok(last)) if *last == sent.last) {
             self.state = PipelineState::Broken;
-        } else if self.under_way.is_repeated_by_next(&sent) {
-            return None;
         }
         Some(answer)
     }
@@ -227,39 +217,17 @@ async fn reply(link: &mut Option<Link<AppendRequest>>) -> Result<AppendReply, Ca
 
 #[cfg(test)]
 mod tests {
-    use kvd_core::ids::{Index, LogId, MemberId, Term};
-
     use super::*;
-    use crate::raft::types::raft_log_id;
-
-    const LIMIT: Duration = Duration::from_secs(1);
-
-    fn sent(previous: u64, last: u64) -> Sent {
-        let id =
-            |index| raft_log_id(LogId { term: Term(1), node: MemberId(1), index: Index(index) });
-        Sent { previous: id(previous), last: id(last), at: Instant::now(), limit: LIMIT }
-    }
-
-    /// Otherwise a read would trust an answer that was sent before another member led.
-    #[tokio::test]
-    async fn an_entry_does_not_vouch_for_the_time_of_what_followed_it() {
-        let mut under_way = UnderWay::new();
-        under_way.requests.extend([sent(4, 5), sent(5, 5), sent(5, 7), sent(7, 8)]);
-        let mut repeated = Vec::new();
-        while let Some(answered) = under_way.answered() {
-            repeated.push(under_way.is_repeated_by_next(&answered));
-        }
-        assert_eq!(repeated, [true, false, false, false]);
-    }
 
     #[tokio::test(start_paused = true)]
     async fn who_waits_behind_another_has_its_own_time() {
-        let mut under_way = UnderWay::new();
+        let (mut under_way, limit) = (UnderWay::new(), Duration::from_secs(1));
         assert_eq!(under_way.deadline(), None);
-        under_way.requests.extend([sent(1, 2), sent(2, 3)]);
-        assert_eq!(under_way.deadline(), Some(Instant::now() + LIMIT));
-        tokio::time::advance(LIMIT / 2).await;
+        let sent = || Sent { previous: None, last: None, at: Instant::now(), limit };
+        under_way.requests.extend([sent(), sent()]);
+        assert_eq!(under_way.deadline(), Some((Instant::now(), limit)));
+        tokio::time::advance(limit / 2).await;
         under_way.answered();
-        assert_eq!(under_way.deadline(), Some(Instant::now() + LIMIT));
+        assert_eq!(under_way.deadline(), Some((Instant::now(), limit)));
     }
 }

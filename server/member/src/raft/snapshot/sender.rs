@@ -12,7 +12,7 @@ use kvd_core::snapshot::Capture;
 use kvd_core::view::{Access, ReadError};
 use kvd_proto::peer as wire_peer;
 use openraft::alias::SnapshotOf;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -21,8 +21,9 @@ use super::super::types::{RaftVote, TypeConfig};
 use super::super::wire;
 use super::{SnapshotData, SnapshotError};
 use crate::fence::Fence;
-use crate::limits::SNAPSHOT_PIECE_BYTES;
+use crate::limits::{SNAPSHOT_PIECE_BYTES, taking_time};
 use crate::peer::pool::{Client, Peers};
+use crate::presence::Presence;
 use crate::threads::ReaderPool;
 
 /// How many pieces, of about a megabyte each, may wait between reading and sending.
@@ -110,7 +111,11 @@ impl Sender {
             return Err(SnapshotError::Fenced);
         }
         let base = peers.request(target, wire_peer::SnapshotBaseRequest {});
-        let base = client.snapshot_base(base).await?;
+        // A receiver may copy or verify a whole state between two pieces.
+        let (limit, progress) =
+            (taking_time(capture.view().stored_bytes()), Arc::new(Notify::new()));
+        let (presence, taken) = (peers.presence(), Arc::clone(&progress));
+        let base = while_progress(presence, limit, &progress, client.snapshot_base(base)).await??;
         capture.send_after(Revision(base.into_inner().revision));
         let meta = capture.meta().clone();
         let until_it_arrived = self.on_its_way(target, meta.applied.index);
@@ -121,9 +126,11 @@ impl Sender {
         let sent = peers.meters().with(target).sent;
         let pieces = ReceiverStream::new(pieces).inspect(move |piece| {
             sent.inc_by(piece.data.len() as u64);
+            taken.notify_one();
         });
         let request = peers.request(target, pieces);
-        let reply = client.install_snapshot(request).await?;
+        let reply =
+            while_progress(presence, limit, &progress, client.install_snapshot(request)).await??;
         tracing::info!(%target, index = %meta.applied.index, "snapshot installed by the receiver");
         Ok(wire::from_ballot(reply.into_inner().vote)?)
     }
@@ -180,6 +187,21 @@ impl Sender {
     }
 }
 
+/// Waits for a transfer, however long it takes, unless it makes no progress for this long. A receiver that does not read
+/// would pin the View, and compaction could not free what the View holds.
+async fn while_progress<F: Future>(
+    presence: &Presence,
+    limit: Duration,
+    progress: &Notify,
+    transfer: F,
+) -> Result<F::Output, SnapshotError> {
+    let stalled = async { while presence.timeout(limit, progress.notified()).await.is_some() {} };
+    tokio::select! {
+        output = transfer => Ok(output),
+        () = stalled => Err(SnapshotError::Timeout(limit)),
+    }
+}
+
 /// Reads pieces up to about a megabyte; `None` after the last.
 pub(super) fn next_chunk(capture: &mut Capture) -> Result<Option<Bytes>, ReadError> {
     let mut chunk = BytesMut::new();
@@ -190,4 +212,22 @@ pub(super) fn next_chunk(capture: &mut Capture) -> Result<Option<Bytes>, ReadErr
         }
     }
     Ok((!chunk.is_empty()).then(|| chunk.freeze()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transfer_ends_only_without_progress() {
+        let (presence, progress, limit) = (Presence::new(), Notify::new(), taking_time(0));
+        let pieces = async |pause| {
+            for _ in 0..100 {
+                tokio::time::sleep(pause).await;
+                progress.notify_one();
+            }
+        };
+        assert!(while_progress(&presence, limit, &progress, pieces(limit / 2)).await.is_ok());
+        assert!(while_progress(&presence, limit, &progress, pieces(limit * 2)).await.is_err());
+    }
 }

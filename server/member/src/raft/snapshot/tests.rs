@@ -83,7 +83,7 @@ async fn a_turn_lasts_as_long_as_its_thread_works() {
     let (go_on, told) = std::sync::mpsc::channel();
     let stores = Busy { begun, go_on: std::sync::Mutex::new(told), stores: MemStores::new() };
     let (log, _flusher) = log_lane::open_for_tests();
-    let readers = ReaderPool::start(Threads::Os).unwrap();
+    let readers = ReaderPool::new(Threads::Os);
     let installer = Installer::new(Arc::new(stores), log, readers, Options::DEFAULT);
     let turns = installer.turns();
     let receiving = tokio::spawn(async move {
@@ -117,14 +117,13 @@ async fn a_received_state_is_not_live_before_the_log_is_durable() {
     let delay = Arc::new(Duration::default);
     let lane =
         CheckpointLane::new(threads, delay, Arc::new(|| None), room, durable, FatalSignal::new());
-    lane.replace(stores.live()).unwrap();
+    lane.replace(stores.live());
     let send = Box::new(|_generation, _checkpoint| {});
     let fatal = Box::new(|reason| panic!("{reason}"));
     let followers = Followers::for_tests();
     let applier =
-        Applier::start(threads, open(&stores), send, Rhythm::alone(u64::MAX), fatal, followers)
-            .unwrap();
-    let readers = ReaderPool::start(threads).unwrap();
+        Applier::start(threads, open(&stores), send, Rhythm::alone(u64::MAX), fatal, followers);
+    let readers = ReaderPool::new(threads);
     let installer = Installer::new(Arc::new(stores.clone()), log, readers, Options::DEFAULT);
     let installer = installer.with_lane(lane);
     let chunks = futures_util::stream::iter(sent());

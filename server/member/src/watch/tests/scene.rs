@@ -46,8 +46,7 @@ impl Scene {
         let meters = Meters::default();
         let followers = Followers::for_tests();
         let applier =
-            Applier::start(threads, state, send, Rhythm::alone(u64::MAX), fatal, followers)
-                .unwrap();
+            Applier::start(threads, state, send, Rhythm::alone(u64::MAX), fatal, followers);
         // Without durable checkpoints, the applier would take no more after a few megabytes.
         let told = applier.clone();
         tokio::spawn(async move {
@@ -56,7 +55,7 @@ impl Scene {
                 let _applier_gone = told.durable(generation, cut.meta).await;
             }
         });
-        let readers = ReaderPool::start(Threads::Simulated).unwrap();
+        let readers = ReaderPool::new(Threads::Simulated);
         let (feed, published) = (applier.feed().clone(), applier.published().clone());
         let watches = Arc::new(Watches::new(
             feed,

@@ -1,5 +1,7 @@
 //! The reasons for which a leader hands over.
 
+use crate::health::Sickness::{self, CutOff, DiskFull, DiskSlow, DiskStalled, Unreachable};
+
 /// Why a member should not lead. A later variant is graver than an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
@@ -7,16 +9,8 @@ pub enum Reason {
     Requested,
     /// It runs with `--avoid-leadership`.
     Avoided,
-    /// Its syncs take ten times as long as another voter's.
-    DiskSlow,
-    /// Its disk is full, or nearly so.
-    DiskFull,
-    /// It cannot call other members, although their calls arrive.
-    CutOff,
-    /// Other members cannot call it, although its calls arrive.
-    Unreachable,
-    /// A write or a sync does not return.
-    DiskStalled,
+    /// Its disk or its network is worse than another voter's.
+    Sick(Sickness),
     /// Its state differs from the majority's.
     Diverged,
     /// It is to be removed from the cluster.
@@ -30,11 +24,11 @@ impl Reason {
     pub const ALL: [Self; 10] = [
         Self::Requested,
         Self::Avoided,
-        Self::DiskSlow,
-        Self::DiskFull,
-        Self::CutOff,
-        Self::Unreachable,
-        Self::DiskStalled,
+        Self::Sick(DiskSlow),
+        Self::Sick(DiskFull),
+        Self::Sick(CutOff),
+        Self::Sick(Unreachable),
+        Self::Sick(DiskStalled),
         Self::Diverged,
         Self::Removed,
         Self::Stopping,
@@ -46,23 +40,23 @@ impl Reason {
         match self {
             Self::Requested => "requested",
             Self::Avoided => "avoided",
-            Self::DiskSlow => "disk_slow",
-            Self::DiskFull => "disk_full",
-            Self::CutOff => "cut_off",
-            Self::Unreachable => "unreachable",
-            Self::DiskStalled => "disk_stalled",
+            Self::Sick(DiskSlow) => "disk_slow",
+            Self::Sick(DiskFull) => "disk_full",
+            Self::Sick(CutOff) => "cut_off",
+            Self::Sick(Unreachable) => "unreachable",
+            Self::Sick(DiskStalled) => "disk_stalled",
             Self::Diverged => "diverged",
             Self::Removed => "removed",
             Self::Stopping => "stopping",
         }
     }
 
-    pub(super) fn from_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|reason| reason.name() == name)
     }
 
     /// Whether it is a fault of the member's disk or network, which may come and go.
     pub(crate) fn is_sickness(self) -> bool {
-        (Self::DiskSlow..=Self::DiskStalled).contains(&self)
+        matches!(self, Self::Sick(_))
     }
 }

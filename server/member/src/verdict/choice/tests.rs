@@ -8,6 +8,7 @@ fn member(words: &str) -> Option<Present> {
     let (sync, stalled) = (Some(ms("1")), Duration::ZERO);
     let mut disk = DiskHealth { stalled, longest: ms("2"), sync, space: Level::Plenty };
     let (mut fitness, mut matched) = (Fitness::default(), Some(Index(100)));
+    let mut round_trip = Duration::ZERO;
     for word in words.split(' ') {
         match word.split_once('=').unwrap_or((word, "")) {
             ("ok" | "unheard" | "learner", _) => {}
@@ -19,6 +20,7 @@ fn member(words: &str) -> Option<Present> {
             ("stalled", time) => {
                 (disk.stalled, disk.longest, fitness.log_stalled) = (ms(time), ms(time), ms(time));
             }
+            ("away", time) => round_trip = ms(time),
             ("waited", time) => disk.longest = ms(time),
             ("low", _) => disk.space = Level::Low,
             ("full", _) => disk.space = Level::Critical,
@@ -31,16 +33,16 @@ fn member(words: &str) -> Option<Present> {
         }
     }
     fitness.disk = (!words.contains("unheard")).then_some(disk);
-    Some(Present { fitness, matched })
+    Some(Present { fitness, matched, round_trip })
 }
 
-fn situation(members: &str) -> Situation {
+pub(in crate::verdict) fn situation(members: &str) -> Situation {
     let members = || (1..).map(MemberId).zip(members.split(", "));
     Situation {
         own: MemberId(1),
         voters: members().filter(|(_, it)| !it.contains("learner")).map(|(id, _)| id).collect(),
         present: members().filter_map(|(id, words)| Some((id, member(words)?))).collect(),
-        election: Duration::from_secs(1),
+        timing: Timing::new(100, 1000).at(Duration::ZERO),
     }
 }
 
@@ -173,8 +175,8 @@ fn only_the_sick_member_is_named() {
 #[test]
 fn an_operator_cannot_choose_a_member_that_would_hand_back() {
     for (members, expected) in [
-        ("ok, low, ok", Some(Reason::DiskFull)),
-        ("ok, sync=100, ok", Some(Reason::DiskSlow)),
+        ("ok, low, ok", Some(Reason::Sick(DiskFull))),
+        ("ok, sync=100, ok", Some(Reason::Sick(DiskSlow))),
         ("low, low, low", None),
         ("low, sync=100, low", None),
         ("ok, avoids, ok", None),

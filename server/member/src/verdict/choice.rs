@@ -14,7 +14,9 @@ use kvd_storage::space::Level;
 
 use super::reason::Reason;
 use crate::health::DiskHealth;
-use crate::limits::{LEADER_STALL_MIN, SLOW_SYNC_MIN, SLOWER_FACTOR};
+use crate::health::Sickness::{self, CutOff, DiskFull, DiskSlow, DiskStalled, Unreachable};
+use crate::limits::{SLOW_SYNC_MIN, SLOWER_FACTOR};
+use crate::timing::Timing;
 
 /// A member's report on itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +40,8 @@ pub(crate) struct Present {
     pub(crate) fitness: Fitness,
     /// The last entry that it has acknowledged; `None` unless it responds to this member as its leader.
     pub(crate) matched: Option<Index>,
+    /// Zero until it is measured.
+    pub(crate) round_trip: Duration,
 }
 
 /// The facts that decide.
@@ -48,8 +52,8 @@ pub(crate) struct Situation {
     pub(crate) voters: BTreeSet<MemberId>,
     /// It includes this member.
     pub(crate) present: BTreeMap<MemberId, Present>,
-    /// The election timeout. Operators raise it for slow disks and networks, so most times follow it.
-    pub(crate) election: Duration,
+    /// The limits, for the farthest member.
+    pub(crate) timing: Timing,
 }
 
 /// A decision to hand leadership over.
@@ -70,7 +74,7 @@ impl Situation {
             let Fitness { disk, is_on_probation, .. } = voter.fitness;
             let rank = (self.trouble(to), is_on_probation, disk.is_none(), Reverse(voter.matched?));
             let after = match is_on_probation && reason.is_sickness() {
-                true => self.patience(reason).max(self.election),
+                true => self.patience(reason).max(self.timing.election),
                 false => self.patience(reason),
             };
             Some((rank, Choice { to, reason, after }))
@@ -92,11 +96,11 @@ impl Situation {
     pub(crate) fn patience(&self, reason: Reason) -> Duration {
         match reason {
             // Longer than one burst of slow syncs affects the median.
-            Reason::DiskSlow => 2 * self.election,
+            Reason::Sick(DiskSlow) => 2 * self.timing.election,
             // Longer than the members' reports lie apart.
-            Reason::CutOff | Reason::Unreachable => self.election / 2,
-            // After a pause of the whole process, the log's thread needs a moment to run again.
-            Reason::DiskStalled => LEADER_STALL_MIN / 5,
+            Reason::Sick(CutOff | Unreachable) => self.timing.response(),
+            // After a short pause of the whole process, the log's thread needs a moment to run again.
+            Reason::Sick(DiskStalled) => self.timing.stall() / 5,
             _ => Duration::ZERO,
         }
     }
@@ -117,7 +121,7 @@ impl Situation {
             Reason::Diverged | Reason::Stopping => true,
             _ if reason.is_sickness() && active(Mutant::SickLeaderStays) => false,
             // Clients are served meanwhile, so these can wait for the end of a probation.
-            Reason::Avoided | Reason::DiskSlow if voter.fitness.is_on_probation => false,
+            Reason::Avoided | Reason::Sick(DiskSlow) if voter.fitness.is_on_probation => false,
             _ => self.has_quorum(voter),
         };
         is_worth_it.then_some(reason)
@@ -126,14 +130,14 @@ impl Situation {
     /// Whether this voter could be elected, and commit. If not, a sick leader at least serves reads.
     fn has_quorum(&self, its: &Present) -> bool {
         let writes = |voter: &Present| {
-            voter.fitness.log_stalled < self.stall_min()
+            voter.fitness.log_stalled < self.timing.stall()
                 && voter.fitness.disk.is_none_or(|disk| disk.space > Level::Critical)
         };
         let follows = |(id, voter): &(MemberId, &Present)| {
             let responds = *id == self.own || voter.matched.is_some();
             responds && writes(voter) && !its.fitness.cannot_call.contains(id)
         };
-        writes(its) && 2 * self.present_voters().filter(follows).count() > self.voters.len()
+        writes(its) && self.is_quorum(self.present_voters().filter(follows).count())
     }
 
     /// Why `member` is a worse leader than `other`, if it is.
@@ -145,36 +149,52 @@ impl Situation {
 
     /// The gravest respect in which `member` is worse than `other`.
     fn lacks(&self, member: MemberId, other: MemberId) -> Option<Reason> {
-        let (its, others) =
-            (&self.present.get(&member)?.fitness, &self.present.get(&other)?.fitness);
-        let is_worse_connected = self.broken_links(member) > self.broken_links(other);
-        let is_accused =
-            self.present_voters().any(|(_, it)| it.fitness.cannot_call.contains(&member));
-        let is_fuller =
-            its.disk.zip(others.disk).is_some_and(|(its, others)| its.space < others.space);
-        let respects = [
-            (Reason::Stopping, its.is_stopping && !others.is_stopping),
-            (Reason::Diverged, its.is_fenced && !others.is_fenced),
-            (Reason::DiskStalled, self.is_stalled(its, others)),
-            (Reason::Unreachable, is_worse_connected && is_accused),
+        Reason::ALL.into_iter().rfind(|reason| self.is_worse(member, other, *reason))
+    }
+
+    /// Whether `member` is worse than `other` in this respect.
+    fn is_worse(&self, member: MemberId, other: MemberId, respect: Reason) -> bool {
+        let fitness = |id| Some(&self.present.get(&id)?.fitness);
+        let Some((its, others)) = fitness(member).zip(fitness(other)) else { return false };
+        let is_worse_connected = || self.broken_links(member) > self.broken_links(other);
+        let is_accused = || self.present_voters().any(|(id, _)| self.cannot_call(id, member));
+        match respect {
+            Reason::Stopping => its.is_stopping && !others.is_stopping,
+            Reason::Diverged => its.is_fenced && !others.is_fenced,
+            Reason::Sick(DiskStalled) => self.is_stalled(its, others),
+            Reason::Sick(Unreachable) => is_accused() && is_worse_connected(),
             // A member without a report may well fail to call the same members.
-            (Reason::CutOff, is_worse_connected && others.disk.is_some()),
-            (Reason::DiskFull, is_fuller),
-            (Reason::DiskSlow, is_slower(its, others)),
-            (Reason::Avoided, its.avoids && !others.avoids),
-        ];
-        respects.into_iter().filter(|(_, is_worse)| *is_worse).map(|(reason, _)| reason).max()
+            Reason::Sick(CutOff) => others.disk.is_some() && is_worse_connected(),
+            Reason::Sick(DiskFull) => {
+                its.disk.zip(others.disk).is_some_and(|(its, others)| its.space < others.space)
+            }
+            Reason::Sick(DiskSlow) => is_slower(its, others),
+            Reason::Avoided => its.avoids && !others.avoids,
+            Reason::Requested | Reason::Removed => false,
+        }
+    }
+
+    /// Whether the other voters could serve this member's clients: a quorum of them writes, and is better in this respect.
+    pub(super) fn others_serve(&self, respect: Option<Sickness>) -> bool {
+        let writes =
+            |it: DiskHealth| it.space > Level::Critical && it.stalled < self.timing.unready();
+        let serves = |(id, voter): &(MemberId, &Present)| {
+            *id != self.own
+                && voter.fitness.disk.is_some_and(writes)
+                && respect.is_none_or(|it| self.is_worse(self.own, *id, Reason::Sick(it)))
+        };
+        self.is_quorum(self.present_voters().filter(serves).count())
+    }
+
+    pub(super) fn is_quorum(&self, voters: usize) -> bool {
+        2 * voters > self.voters.len()
     }
 
     /// The other's longest recent wait counts, because equally slow disks do not finish their syncs at the same moment.
     fn is_stalled(&self, its: &Fitness, others: &Fitness) -> bool {
-        let limit =
-            others.disk.map_or(self.election, |it| it.longest.saturating_mul(SLOWER_FACTOR));
-        its.disk.is_some_and(|disk| disk.stalled >= limit.max(self.stall_min()))
-    }
-
-    fn stall_min(&self) -> Duration {
-        LEADER_STALL_MIN.max(self.election / 4)
+        let longest = others.disk.map(|it| it.longest.saturating_mul(SLOWER_FACTOR));
+        let limit = longest.unwrap_or(self.timing.election).max(self.timing.stall());
+        its.disk.is_some_and(|disk| disk.stalled >= limit)
     }
 
     /// Whether the first member reports that it cannot call the second.
@@ -189,7 +209,7 @@ impl Situation {
         self.present_voters().map(|(id, _)| id).filter(is_broken).count()
     }
 
-    fn present_voters(&self) -> impl Iterator<Item = (MemberId, &Present)> {
+    pub(super) fn present_voters(&self) -> impl Iterator<Item = (MemberId, &Present)> {
         self.present.iter().filter(|(id, _)| self.voters.contains(id)).map(|(id, it)| (*id, it))
     }
 }
@@ -203,4 +223,4 @@ fn is_slower(its: &Fitness, others: &Fitness) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
