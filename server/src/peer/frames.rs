@@ -99,6 +99,10 @@ where
             return refused.into_http::<axum::body::Body>().into_response();
         }
     };
+    // A proxy has dropped the header, and would close the connection. The caller uses gRPC instead.
+    if !request.headers().contains_key(UPGRADE) {
+        return StatusCode::UPGRADE_REQUIRED.into_response();
+    }
     let upgraded = hyper::upgrade::on(request);
     tokio::spawn(async move {
         let Ok(upgraded) = upgraded.await else { return };

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvd_core::codec;
-use kvd_core::command::{Command, LeaseRenew, Proposal};
 use kvd_core::ids::{LogId, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer::outcome::Result as Outcome;
@@ -20,6 +19,7 @@ use crate::peer::dialer::Dialer;
 use crate::peer::identity::Identity;
 use crate::peer::pool::{Lane, Peers, within};
 use crate::peer::wire::{from_log_id, to_log_id};
+use crate::raft::empty_proposal;
 
 /// Why a repair cannot go on yet, and what an operator can do.
 #[derive(Debug, thiserror::Error)]
@@ -117,11 +117,7 @@ impl Caller<'_> {
 
     /// Proposes an entry that changes nothing. Only a leader commits it.
     async fn propose(&self, member: MemberId, members: &Members) -> Option<LogId> {
-        let nothing = Proposal::internal(Command::LeaseRenew(LeaseRenew { ids: Vec::new() }));
-        let request = ProposeRequest {
-            proposals: vec![codec::encode_proposal(&nothing)],
-            ..Default::default()
-        };
+        let request = ProposeRequest { proposals: vec![empty_proposal()], ..Default::default() };
         let mut client = self.peers.client(member, members.get(&member)?, Lane::Calls);
         let reply = within(self.timeout, client.propose(self.peers.request(member, request))).await;
         match reply.ok()?.outcomes.pop()?.result? {

@@ -77,6 +77,11 @@ impl Contact {
         self.round_trips.into_iter().flatten().min()
     }
 
+    /// Whether two responses have shown that the member is too far away.
+    pub(crate) fn is_too_far(&self, timing: Timing) -> bool {
+        self.round_trips[1].is_some() && timing.is_too_far()
+    }
+
     /// Whether the member has kept calling without responding. A dead or overloaded member does neither.
     pub(crate) fn cannot_be_called(&self, timing: Timing) -> bool {
         self.unanswered.zip(self.called_at).is_some_and(|((since, calls), at)| {

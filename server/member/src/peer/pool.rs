@@ -28,6 +28,8 @@ use super::table::Table;
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
 use crate::presence::Presence;
 
+const NO_HTTP2: &str = "the peer URL leads to a server without HTTP/2, such as a proxy for HTTP/1.1: let it pass TCP on";
+
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
@@ -105,9 +107,7 @@ fn cause_of(status: &Status) -> String {
     let cause = causes(status).last().map(ToString::to_string);
     match cause.unwrap_or_else(|| format!("{} ({:?})", status.message(), status.code())) {
         // This is how a response of HTTP/1.1 looks when it is read as HTTP/2.
-        cause if cause.contains("frame with invalid size") => {
-            "the peer URL leads to a server without HTTP/2, such as a proxy for HTTP/1.1: let it pass TCP on".to_owned()
-        }
+        cause if cause.contains("frame with invalid size") => NO_HTTP2.to_owned(),
         cause => cause,
     }
 }
@@ -221,7 +221,12 @@ impl Peers {
         urls: &[String],
     ) -> Result<HelloReply, CallError> {
         self.look_up(member, urls).await;
-        let reply = self.hello(member, urls, self.greeting()).await?;
+        let reply = self.hello(member, urls, self.greeting()).await;
+        // Such a proxy may pass frames on, so that reports arrive, but no votes.
+        if matches!(&reply, Err(CallError::Failed(status)) if cause_of(status) == NO_HTTP2) {
+            tracing::warn!(%member, ?urls, "{NO_HTTP2}");
+        }
+        let reply = reply?;
         if reply.removed {
             self.note_removed();
         }

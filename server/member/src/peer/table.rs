@@ -19,6 +19,7 @@ use super::contact::{Contact, Round};
 use super::identity::{OTHER_CLUSTER, OUTDATED, PREVIOUS_MINOR};
 use super::pool::{CallError, Lane, Peers};
 use super::suspicion::Suspicion;
+use crate::presence::millis;
 use crate::timing::Timing;
 
 /// The other members, by their ids.
@@ -97,7 +98,7 @@ impl Peers {
         let is_reachable = |it: &PeerStatus| {
             it.contact.failure.is_none()
                 && self.present(it).is_some()
-                && !self.timing_of(it).is_too_far()
+                && !it.contact.is_too_far(self.timing_of(it))
         };
         let table = self.table();
         let probed = table.iter().filter(|(_, it)| it.contact.probed.is_some());
@@ -128,12 +129,16 @@ impl Peers {
     /// A member's peer URLs, and why it does or does not respond, in words for the operator.
     pub(crate) fn why(&self, member: MemberId) -> String {
         let (urls, table) = (self.address(member, &[]).join(","), self.table());
-        let contact = table.get(&member).map(|it| &it.contact);
-        let failure = contact.and_then(|it| Some(it.failure.as_ref()?.cause.clone()));
-        let cause = match (failure, contact.and_then(Contact::round_trip)) {
-            (Some(cause), _) => cause,
-            (None, Some(round_trip)) => format!("it answers, in {} ms", round_trip.as_millis()),
-            (None, None) => "no answer yet".to_owned(),
+        let Some(it) = table.get(&member) else { return format!("{urls}: no answer yet") };
+        let is_stalled =
+            |report: &Report| report.log_stalled_ms >= millis(self.timing_of(it).stall());
+        let cause = match (&it.contact.failure, self.present(it), it.contact.round_trip()) {
+            (Some(failure), ..) => failure.cause.clone(),
+            (_, Some(report), _) if is_stalled(report) => "its disk is stalled".to_owned(),
+            (_, Some(_), Some(round_trip)) => {
+                format!("it answers, in {} ms", round_trip.as_millis())
+            }
+            _ => "no answer yet".to_owned(),
         };
         format!("{urls}: {cause}")
     }

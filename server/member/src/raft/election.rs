@@ -8,6 +8,7 @@ use kvd_core::ids::MemberId;
 use kvd_proto::peer;
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 
 use super::types::{RaftLogId, RaftVote, TypeConfig};
@@ -82,8 +83,11 @@ impl Raft {
 
     /// This member's vote and its last entry.
     async fn position(&self) -> Result<(RaftVote, Option<RaftLogId>), ConsensusError> {
-        let position =
-            self.inner.with_raft_state(|it| (*it.vote_ref(), it.log_ids.last().copied()));
+        let (answer, position) = oneshot::channel();
+        let asked = self.inner.external_request(|it| {
+            let _gave_up = answer.send((*it.vote_ref(), it.log_ids.last().copied()));
+        });
+        asked.await.map_err(ConsensusError::new)?;
         position.await.map_err(ConsensusError::new)
     }
 }

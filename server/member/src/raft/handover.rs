@@ -50,8 +50,8 @@ impl Drop for Closed<'_> {
 impl Raft {
     /// Hands this leadership to a voter, and returns the next leader. The caller limits the time.
     ///
-    /// openraft stops leading with its first offer, and never resumes. So the offer is made only once the target has
-    /// the whole log. If the future is dropped before that, this member leads on.
+    /// openraft stops leading with its first offer, and never resumes. So the offer is made only once the target and a
+    /// quorum have the whole log. If the future is dropped before that, this member leads on.
     pub(crate) async fn hand_over(
         &self,
         leadership: Leadership,
@@ -78,7 +78,7 @@ impl Raft {
         }
     }
 
-    /// Waits until a member has synced the log up to `wanted`, or until this leadership is over.
+    /// Waits until a member and a quorum have synced the log up to `wanted`, or until this leadership is over.
     async fn until_acknowledged(
         &self,
         leadership: Leadership,
@@ -87,7 +87,9 @@ impl Raft {
     ) {
         let mut metrics = self.inner.metrics();
         let acknowledged = async {
-            while self.acknowledged_by(member).is_none_or(|at| at.index < wanted())
+            while self
+                .acknowledged_by(member)
+                .is_none_or(|at| at.index.min(self.committed()) < wanted())
                 && metrics.changed().await.is_ok()
             {}
         };

@@ -54,7 +54,7 @@ use self::state_machine::StateMachine;
 pub(crate) use self::tickets::Arrivals;
 pub(crate) use self::types::Proposed;
 use self::types::{PeerNode, TypeConfig};
-pub(crate) use self::write::WriteError;
+pub(crate) use self::write::{WriteError, empty_proposal};
 use crate::apply::Applier;
 use crate::fatal::FatalSignal;
 use crate::peer::pool::Peers;

@@ -6,6 +6,8 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use kvd_core::codec::encode_proposal;
+use kvd_core::command::{Command, LeaseRenew, Proposal};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::Applied;
 use openraft::errors::{ClientWriteError, Fatal};
@@ -116,6 +118,11 @@ impl Raft {
             }
         }
     }
+}
+
+/// A proposal that changes nothing. Every release knows it.
+pub(crate) fn empty_proposal() -> Bytes {
+    encode_proposal(&Proposal::internal(Command::LeaseRenew(LeaseRenew { ids: Vec::new() })))
 }
 
 /// Whether a write that consensus refused may still have reached the log.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kvd_core::ids::{Index, MemberId};
 use prometheus_client::metrics::counter::Counter;
+use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 use crate::handover::Ending;
@@ -32,7 +33,8 @@ pub(super) struct News {
     leader_changes: Counter,
     /// Whether the member founds its cluster.
     founds: bool,
-    leader: Option<Leadership>,
+    /// The last leader, and since when it is known.
+    leader: Option<(Leadership, Instant)>,
     told: BTreeSet<Finding>,
 }
 
@@ -43,8 +45,9 @@ impl News {
 
     pub(super) fn tell(&mut self, lead: Lead, situation: &Situation) {
         if let Some(leadership @ Leadership { leader, term }) = lead.known()
-            && self.leader.replace(leadership) != Some(leadership)
+            && self.leader.is_none_or(|(known, _)| known != leadership)
         {
+            self.leader = Some((leadership, Instant::now()));
             self.leader_changes.inc();
             self.cluster.handovers.note_leader(leadership, self.founds);
             tracing::info!(%leader, name = self.cluster.name_of(leader), %term, "leader elected");
@@ -76,14 +79,12 @@ impl News {
         for (member, it) in peers.table().iter() {
             let responds = it.contact.response.is_some();
             note(responds && it.standing == Standing::Accepted, Finding::Connected(*member));
-            note(responds && peers.timing_of(it).is_too_far(), Finding::TooFar(*member));
+            note(responds && it.contact.is_too_far(peers.timing_of(it)), Finding::TooFar(*member));
         }
+        // A new leader needs a moment to hear from the members that run.
+        let is_settled = self.leader.is_some_and(|(_, since)| since.elapsed() > timing.handover());
         for (member, it) in raft.followers() {
-            // A new leader has not heard from a member that runs either.
-            let is_absent =
-                it.silent > Some(timing.handover()) || !situation.present.contains_key(&member);
-            let has_started = crate::cluster::has_started(&self.cluster.view(), member);
-            note(!it.responds && is_absent && has_started, Finding::Silent(member));
+            note(is_settled && !it.responds, Finding::Silent(member));
         }
         let without_leader = raft.without_leader().unwrap_or_default();
         note(without_leader >= timing.silence() + timing.handover(), Finding::NoLeader);

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use futures_util::future::{OptionFuture, join};
 use kvd_core::command::{Command, Publish};
 use kvd_storage::datadir::{Marker, MarkerFiles};
 
 use super::supervisor::Done;
 use crate::availability::Availability;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, has_started};
 use crate::handles::Handles;
 use crate::request::{Reader, Requests, Writer};
 use crate::threads::ReaderPool;
@@ -43,7 +44,9 @@ impl Readiness {
 
     /// Reports the member as ready once it has recovered and the cluster knows it. Start scripts wait for this log line.
     pub(super) async fn run(self) -> Done {
-        self.recovered().await;
+        // A new member's name must be in the list by the time that it has served a write.
+        let is_new = !has_started(&self.cluster.view(), self.own.member);
+        join(OptionFuture::from(is_new.then(|| self.publish())), self.recovered()).await;
         self.publish().await;
         self.availability.note_first_state();
         self.cluster.raft.until_lead(|lead| lead.known().is_some()).await;

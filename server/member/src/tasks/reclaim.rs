@@ -114,7 +114,7 @@ impl Reclaim {
                     biased;
                     _ = published.at_least(next) => Duration::ZERO,
                     Ok(()) = changes.changed() => Duration::ZERO,
-                    () = sleep(rest) => if was_compacting { rest } else { 2 * rest + RECLAIM_LOOK },
+                    () = sleep(rest) => if was_compacting { rest } else { 4 * rest + RECLAIM_LOOK },
                 }
             };
             let mut askers = Vec::new();

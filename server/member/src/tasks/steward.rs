@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{Fuse, FusedFuture as _};
 use kvd_core::ids::Index;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::news::News;
 use crate::cluster::Cluster;
 use crate::handover::Reason;
 use crate::health::{Condition, Health, Sickness};
-use crate::raft::Lead;
+use crate::raft::{Lead, empty_proposal};
 use crate::verdict::{Judge, Signs};
 
 /// Judges this member again and again.
@@ -35,7 +35,7 @@ pub(super) async fn run(cluster: Cluster, health: Health, mut news: News) {
 
         if verdict.condition != health.condition() {
             health.set_condition(verdict.condition);
-            tell(verdict.condition, signs.disk.longest);
+            tell(verdict.condition);
         }
         if verdict.hands_over.is_some() && handing_over.is_terminated() {
             handing_over.set(hand_over(&cluster).fuse());
@@ -55,13 +55,14 @@ pub(super) async fn run(cluster: Cluster, health: Health, mut news: News) {
         handovers.set_sick(verdict.sick);
         news.tell(lead, &situation);
 
-        let tick = peers.presence().next_tick(situation.timing.tick()) - Instant::now();
+        let tick = situation.timing.tick();
+        let next = peers.presence().next_tick(tick).min(judged_at + verdict.holds.min(tick));
         tokio::select! {
             biased;
             () = &mut handing_over => {}
             // If consensus has ended, its own task says why.
             _stood = &mut standing => {}
-            _ = timeout(tick.min(verdict.holds), leads.changed()) => {}
+            _ = timeout_at(next, leads.changed()) => {}
             _ = probed.changed(), if !matches!(lead, Lead::Known(_)) => {}
         }
     }
@@ -69,7 +70,12 @@ pub(super) async fn run(cluster: Cluster, health: Health, mut news: News) {
 
 async fn hand_over(cluster: &Cluster) {
     let handovers = &cluster.handovers;
-    // The others may have fallen ill together with this member, after their last reports.
+    // The others may have fallen ill together with this member, after their last reports. A disk shows that only when
+    // it is written.
+    if let Some(leadership) = cluster.raft.own_leadership() {
+        let written = cluster.raft.write_as(leadership, empty_proposal());
+        let _in_time = timeout(2 * cluster.peers.timing().turn(), written).await;
+    }
     handovers.refresh().await;
     let situation = handovers.situation();
     if let Some(choice) = situation.choose(None).filter(|_| cluster.leads())
@@ -82,15 +88,15 @@ async fn hand_over(cluster: &Cluster) {
     }
 }
 
-fn tell(condition: Condition, waited: Duration) {
+fn tell(condition: Condition) {
     match condition {
         Condition::Healthy => tracing::info!("this member is healthy again and serves clients"),
         Condition::Unready(cause) => tracing::warn!(
-            %cause, ?waited,
+            %cause,
             "this member is not ready, so that new clients use the other members; its requests may wait"
         ),
         Condition::Sick(cause) => tracing::warn!(
-            %cause, ?waited,
+            %cause,
             "this member is sick and refuses requests, so that clients use the other members"
         ),
     }

@@ -21,7 +21,7 @@ const READERS: usize = 2;
 const ADVANCE_MICROS: u64 = 20;
 
 /// How long a thread waits for another read before it ends, and the pool before it tries again to start one.
-pub(super) const LINGER: Duration = Duration::from_secs(3);
+pub(super) const LINGER: Duration = Duration::from_millis(500);
 
 /// Runs blocking reads off the async threads; clones share them.
 #[derive(Clone)]

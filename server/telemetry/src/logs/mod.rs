@@ -42,7 +42,8 @@ const QUIETED: [&str; 7] = ["openraft", "h2", "hyper", "tonic", "tower", "sled",
 
 /// Modules whose warnings repeat ours. Many times a second they report a member that does not answer, and they report
 /// each step of an election. `tasks/news.rs` logs the former once, and the leader.
-const REPEATING: [&str; 4] = [
+const REPEATING: [&str; 5] = [
+    "openraft::raft::responder",
     "openraft::core::heartbeat",
     "openraft::core::raft_core",
     "openraft::engine::handler::replication_handler",

@@ -24,6 +24,7 @@ scenes![
     short_pauses_keep_the_leader,
     a_leader_that_answers_late_is_removed_through_a_follower,
     a_lease_outlives_stalled_disks_and_their_leader,
+    a_leader_stays_if_a_quorum_of_disks_stalls,
 ];
 
 /// The scenes' interval of heartbeats.
@@ -182,4 +183,18 @@ fn a_lease_outlives_stalled_disks_and_their_leader() {
     assert_eq!(found.expect("two of three").into_inner().granted_ttl, 3, "the lease ended early");
     scene.pass(3 * second);
     assert_eq!(scene.ask(renew(follower, 7)).expect("two of three"), Some(0), "the lease goes on");
+}
+
+/// The leader's state stalls first, so that no entry has shown the follower's stall.
+fn a_leader_stays_if_a_quorum_of_disks_stalls() {
+    let mut scene = Scene::new(39);
+    scene.pause(true);
+    let leader = scene.leader();
+    let term =
+        |scene: &Scene| scene.machines.iter().filter_map(|it| Some(it.node()?.header().term)).max();
+    let (before, end) = (term(&scene), scene.sim.elapsed() + Duration::from_secs(5));
+    scene.machines[leader].stall_disk(Part::Both, end);
+    scene.machines[(leader + 1) % NAMES.len()].stall_disk(Part::Log, end);
+    scene.pass(Duration::from_secs(4));
+    assert_eq!(term(&scene), before, "the successor has no quorum");
 }
