@@ -130,6 +130,8 @@ impl Plan {
         if apart.random_bool(0.25) {
             plan.geography = Geography::draw(apart);
             (plan.flags.heartbeat_ms, plan.flags.election_ms) = (100, 1_000);
+            // The log must outlast the round trips of a snapshot, or a member would need one after the other.
+            plan.flags.snapshot_count += plan.geography.farthest_ms();
         }
         if apart.random_bool(0.2) {
             plan.flags.look_up_ms = apart.random_range(10..2_500);

@@ -82,7 +82,9 @@ impl News {
             note(responds && it.contact.is_too_far(peers.timing_of(it)), Finding::TooFar(*member));
         }
         // A new leader needs a moment to hear from the members that run.
-        let is_settled = self.leader.is_some_and(|(_, since)| since.elapsed() > timing.handover());
+        let is_settled = self.leader.is_some_and(|(it, since)| {
+            lead == Lead::Known(it) && since.elapsed() > timing.handover()
+        });
         for (member, it) in raft.followers() {
             note(is_settled && !it.responds, Finding::Silent(member));
         }

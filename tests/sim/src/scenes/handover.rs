@@ -139,6 +139,7 @@ fn a_late_copy_of_a_write_is_not_appended() {
     scene.move_leader(leader, id(other).0).expect("it is healthy");
     client.end(&mut scene).expect("the next leader takes it");
     scene.move_leader(other, id(leader).0).expect("it is healthy");
+    scene.until("it leads again", |machines| machines[leader].leads());
     scene.sim.release(NAMES[leader], NAMES[follower]);
     scene.pass(SECOND);
     assert_eq!(applied_puts(&scene.machines[leader]), 2, "{NOT_ONCE}");
@@ -198,6 +199,8 @@ fn a_slow_member_leaves_elections_to_a_healthy_one() {
         scene.pause(true);
         let roles = roles(&mut scene);
         slow_down(&mut scene, roles[slow]);
+        // At this distance, a turn is long enough for the slow disk to store a vote.
+        (0..NAMES.len()).for_each(|member| scene.distance(member, Duration::from_millis(70)));
         assert!(scene.move_leader(roles[0], id(roles[slow]).0).is_err(), "it would hand back");
         scene.end(roles[0], None);
         scene.until("one leads", |machines| roles[1..].iter().any(|at| machines[*at].leads()));

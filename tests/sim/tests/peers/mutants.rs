@@ -107,7 +107,7 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
     ("rot-cut", Scene("repair::a_member_repairs_a_rotten_end"), "rot was not repaired"),
     ("sick-leader-stays", Scene("handover::a_slow_member_leads_while_it_alone_has_the_last_write"), "never: it hands over"),
     ("sick-stands-first", Scene("handover::a_slow_member_leaves_elections_to_a_healthy_one"), "the slow member was elected"),
-    ("sick-without-better", Drill("all-frozen"), "writes succeed within 3000 ms, but not"),
+    ("sick-without-better", Drill("all-frozen"), "members that serve stay ready, but not"),
     ("snapshot-proves-absence", Scene("handover::a_snapshot_does_not_prove_that_a_write_is_absent"), "a put was not applied exactly once"),
     ("stall-unnoticed", Drill("frozen-follower"), "a sick member is not ready, but not"),
     ("time-beyond-end-accepted", BACKUPS, " instead of "),
