@@ -11,7 +11,7 @@ use kvd_proto::peer::{AccountsReply, AccountsRequest, SeenLeader, SurveyReply, S
 use tonic::{Code, Status};
 
 use crate::cluster::Cluster;
-use crate::peer::pool::CallError;
+use crate::peer::pool::{CallError, within};
 
 /// Answers for this member. Its futures run on the runtime of consensus, so they must do their work elsewhere.
 pub trait Respondent: Send + Sync {
@@ -62,7 +62,9 @@ impl Inquiries {
     ) -> Result<AccountsReply, String> {
         let peers = &self.cluster.peers;
         let mut client = peers.client_of(member);
-        peers.call(member, client.accounts(peers.request(member, request))).await.map_err(why)
+        within(peers.timing().inquiry(), client.accounts(peers.request(member, request)))
+            .await
+            .map_err(why)
     }
 
     /// Another member's state, or a phrase that says why it is missing.
@@ -70,7 +72,7 @@ impl Inquiries {
         let peers = &self.cluster.peers;
         let (mut client, request) =
             (peers.client_of(member), peers.request(member, SurveyRequest {}));
-        peers.call(member, client.survey(request)).await.map_err(why)
+        within(peers.timing().inquiry(), client.survey(request)).await.map_err(why)
     }
 }
 

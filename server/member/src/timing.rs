@@ -68,6 +68,11 @@ impl Timing {
         self.election + 3 * self.round_trip
     }
 
+    /// A call for a person's screen. It shows the other members rather than wait out a long election timeout.
+    pub(crate) fn inquiry(self) -> Duration {
+        STANDSTILL + 3 * self.round_trip
+    }
+
     /// The silence after which a member counts as absent, and a leader as lost. The next message may leave only after
     /// the response to the last one.
     pub(crate) fn silence(self) -> Duration {

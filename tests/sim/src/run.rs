@@ -393,7 +393,9 @@ impl World<'_> {
             audit(audited, members, doubtful, left, settled).await;
             Ok(())
         });
-        let deadline = healed_ms + CONVERGED_MS + 40_000;
+        // The repair of a log takes two elections and a transfer.
+        let converged_ms = CONVERGED_MS + 50 * plan.geography.farthest_ms();
+        let deadline = healed_ms + converged_ms + 40_000;
         let mut audited = None;
         loop {
             self.step(scene)?;
@@ -404,7 +406,7 @@ impl World<'_> {
             scene.recovered.fetch_or(is_due && !scene.goes_on(), Ordering::Relaxed);
             if let Some(result) = slot.lock().unwrap_or_else(PoisonError::into_inner).take() {
                 let audit = result?;
-                if audit.converged_after > Duration::from_millis(CONVERGED_MS) {
+                if audit.converged_after > Duration::from_millis(converged_ms) {
                     return Err(format!("converged only after {:?}", audit.converged_after));
                 }
                 let healthy = Duration::from_millis(healed_ms + HEALTHY_MS) + audit.converged_after;
@@ -420,7 +422,7 @@ impl World<'_> {
                 return Ok(audit);
             }
             if now_ms > deadline {
-                let late = format!("not converged {CONVERGED_MS} ms after all was healed");
+                let late = format!("not converged {converged_ms} ms after all was healed");
                 return Err(gone.err().unwrap_or(late));
             }
         }
