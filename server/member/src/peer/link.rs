@@ -136,7 +136,7 @@ impl<Q: Linked> LeaderLink<Q> {
     ) -> Result<Q::Reply, CallError> {
         let mut link = match self.idle.take().filter(|(to, _)| *to == leader) {
             Some((_, link)) => link,
-            None => Link::open(&self.peers, leader, &[], Lane::Requests).await?,
+            None => Box::pin(Link::open(&self.peers, leader, &[], Lane::Requests)).await?,
         };
         link.send(request)?;
         let reply = link.reply().await?;

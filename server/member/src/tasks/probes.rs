@@ -102,7 +102,7 @@ impl Probe<'_> {
         let (Cluster { peers, raft, .. }, member) = (self.cluster, self.member);
         peers.look_up(member, urls).await;
         let opened = async {
-            let mut link = Link::open(peers, member, urls, Lane::Calls).await?;
+            let mut link = Box::pin(Link::open(peers, member, urls, Lane::Calls)).await?;
             self.call(&mut link, urls, true).await.map(|()| link)
         };
         // The member may have moved farther away.
