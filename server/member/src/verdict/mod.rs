@@ -20,6 +20,7 @@ use self::choice::{Choice, Situation};
 use self::reason::Reason;
 use crate::health::Sickness::{self, CutOff, DiskFull, DiskSlow, DiskStalled, Unreachable};
 use crate::health::{Condition, DiskHealth};
+use crate::limits::SLOW_SYNC_MIN;
 use crate::raft::{Lead, Leadership};
 
 /// The facts that only this member has.
@@ -168,14 +169,14 @@ fn fault(situation: &Situation, signs: &Signs) -> Option<Sickness> {
     let (own, timing, known) = (situation.own, situation.timing, signs.lead.known());
     // A former leader that cannot be called learns late of its successor.
     let leader = signs.reported.filter(|it| Some(*it) >= known);
+    // The usual time of a sync is out of date while no entries arrive.
+    let is_slow = signs.behind >= timing.election && signs.disk.longest >= SLOW_SYNC_MIN;
     match leader {
         _ if signs.disk.space == Level::Critical => Some(DiskFull),
         _ if signs.disk.stalled >= timing.unready() && !active(Mutant::StallUnnoticed) => {
             Some(DiskStalled)
         }
-        _ if signs.behind >= timing.election && situation.others_serve(Some(DiskSlow)) => {
-            Some(DiskSlow)
-        }
+        _ if is_slow && situation.others_serve(Some(DiskSlow)) => Some(DiskSlow),
         // A member that hears the leader's heartbeats is reached, whatever became of the leader's probe.
         Some(it) if situation.cannot_call(it.leader, own) && known != leader => Some(Unreachable),
         Some(it) if situation.cannot_call(own, it.leader) => Some(CutOff),

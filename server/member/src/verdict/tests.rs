@@ -23,7 +23,7 @@ const STORIES: &[&[(u64, &str, &str, &str)]] = &[
     // A member refuses only if the others can serve.
     &[(0, "stalled=3400, ok, down", "2", "Healthy"), (100, "stalled=3500, ok, down", "2", "Unready(DiskStalled)")],
     &[(0, "stalled=9000, stalled=8800, ok", "2", "Unready(DiskStalled)")],
-    &[(0, "low, ok, ok", "2 behind", "Healthy")],
+    &[(0, "low, ok, ok", "2 behind", "Healthy"), (1, "sync=100 waited=0, ok, ok", "2 behind", "Healthy")],
     // A leader hands over once its reason has lasted.
     &[(0, "stalled=250, ok, ok", "1", "Healthy"), (50, "stalled=300, ok, ok", "1", "Healthy, hands over to 2")],
     &[(0, "low, ok, ok", "2", "Healthy"), (1, "low, ok, ok", "1", "Healthy, hands over to 2")],

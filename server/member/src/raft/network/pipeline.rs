@@ -37,11 +37,10 @@ impl Network {
             state: PipelineState::Open,
         };
         Box::pin(stream::unfold(pipeline, |mut pipeline| async move {
-            let Some(answer) = pipeline.next().await else {
-                pipeline.end();
-                return None;
-            };
-            Some((answer, pipeline))
+            let answer = pipeline.next().await;
+            // openraft drops the stream after a conflict.
+            pipeline.keep_link();
+            Some((answer?, pipeline))
         }))
     }
 }
@@ -185,7 +184,9 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         let sent = self.under_way.answered()?;
         let answer = outcome(reply, sent.previous, sent.last);
         if !matches!(&answer, Ok(Ok(last)) if *last == sent.last) {
-            self.state = PipelineState::Broken;
+            // The search for a follower's last entry takes several steps, and must not connect anew for each.
+            let is_idle = self.under_way.requests.is_empty();
+            self.state = if is_idle { PipelineState::Ending } else { PipelineState::Broken };
         }
         Some(answer)
     }
@@ -200,10 +201,13 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         }
     }
 
-    /// Keeps the link for later requests if no request on it waits for an answer.
-    fn end(self) {
-        if self.state != PipelineState::Broken {
-            self.network.link = self.link;
+    /// Keeps the link for later requests, once this stream has no more use for it.
+    fn keep_link(&mut self) {
+        if self.state == PipelineState::Ending
+            && self.under_way.requests.is_empty()
+            && self.link.is_some()
+        {
+            self.network.link = self.link.take();
         }
     }
 }
