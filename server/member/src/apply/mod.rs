@@ -519,7 +519,7 @@ impl ApplyWorker {
         let mut checkpoint = self.state.checkpoint();
         assert!(checkpoint.meta.applied.index >= self.checkpointed_at, "a checkpoint goes back");
         if active(Mutant::ApplyTwice) {
-            checkpoint.meta.applied.index.0 -= 1;
+            checkpoint.meta.applied.index.0 = checkpoint.meta.applied.index.0.saturating_sub(1);
         }
         self.checkpointed_at = checkpoint.meta.applied.index;
         let meta = checkpoint.meta.clone();
