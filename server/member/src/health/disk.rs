@@ -156,9 +156,11 @@ impl DiskWatch {
         if has_paused { ran.saturating_sub(self.timing.tick()) } else { ran }
     }
 
-    /// The longest operation of the time in which other members may still decide by an earlier report.
+    /// The longest operation of the time in which other members may still decide by an earlier report. With a
+    /// longer memory, a member that is ready again would still excuse the stall of another one.
     fn remembered(&self) -> Duration {
-        let recent = self.past().longest.filter(|(_, at)| at.elapsed() < 2 * self.timing.election);
+        let memory = self.timing.election + self.timing.tick();
+        let recent = self.past().longest.filter(|(_, at)| at.elapsed() < memory);
         recent.map_or(Duration::ZERO, |(took, _)| took)
     }
 
@@ -234,7 +236,7 @@ mod tests {
         write(&disk, 512, MS).await;
         write(&disk, 512, MS).await;
         assert_eq!((disk.read().stalled, disk.read().longest), (Duration::ZERO, 701 * MS));
-        advance(2000 * MS).await;
+        advance(1250 * MS).await;
         assert_eq!(disk.read().longest, Duration::ZERO);
         disk.note_log(Activity::Ends { is_starved: true });
         assert_eq!(disk.read().space, Level::Critical);
