@@ -20,6 +20,7 @@ use kvd_member::stores::Stores as _;
 use kvd_member::stores::sled::SledStores;
 use kvd_storage::datadir::DataDir;
 use kvd_storage::fs::RealDisk;
+use kvd_storage::space::{GRAIN_BYTES, SpaceWatch};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::metric;
 use kvd_tests::fault::steady;
@@ -83,7 +84,10 @@ fn kill_after_put(cluster: &mut Cluster) -> anyhow::Result<Option<usize>> {
 /// Writes a checkpoint with another put than the log's, at the same index.
 fn forge(data_dir: &Path) -> anyhow::Result<()> {
     let dir = DataDir::open(Arc::new(RealDisk::new(data_dir)), data_dir)?;
-    let (stores, live) = SledStores::open(dir, &kvd_telemetry::metrics::Meters::default())?;
+    let volume =
+        SpaceWatch::new(GRAIN_BYTES, Arc::clone(dir.disk()), "member/ballast".into(), None)?;
+    let (stores, live) =
+        SledStores::open(dir, Arc::new(volume), &kvd_telemetry::metrics::Meters::default())?;
     ensure!(live.broken.is_none(), "{:?}", live.broken);
     let mut state = live.state;
     let log_id = LogId { index: state.applied().index.next(), ..state.applied() };

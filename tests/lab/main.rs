@@ -32,4 +32,5 @@ mod site;
 mod source_address;
 mod succession;
 mod unready;
+mod volumes;
 mod writer;

@@ -1,10 +1,9 @@
 //! Disk space is given back while members serve: no write is lost, and a member that is killed meanwhile leaves nothing
 //! incomplete.
 
-use std::collections::BTreeSet;
 use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use anyhow::{Context as _, ensure};
 use kvd_client::proto::etcdserverpb::request_op::Request;
@@ -14,12 +13,15 @@ use kvd_client::proto::etcdserverpb::{
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::settings::{runs, seed};
 use kvd_kit::wait;
+use kvd_storage::fs::{Disk as _, RealDisk};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::values::{file_bytes, noise, value_files};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+/// The copy of the head of a member's first store.
+const COPY: &str = "member/state-1/copy";
 /// Operations of one transaction.
 const BATCH: usize = 100;
 /// Size of a small value in bytes: a dozen of them fit into a block, so deleting most leaves one in each.
@@ -67,22 +69,11 @@ fn leave_gaps(caller: &Caller, round: u64, keys: usize, value_bytes: usize) -> a
     Ok(())
 }
 
-/// The state folders in a member's data directory.
-fn states(data_dir: &Path) -> anyhow::Result<BTreeSet<String>> {
-    let names = fs::read_dir(data_dir.join("member"))?;
-    let names = names.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    Ok(names.filter(|name| name.starts_with("state-")).collect())
-}
-
-/// Waits until there is a new state folder, or until `over` says that none will come.
-fn wait_for_another(
-    data_dir: &Path,
-    before: &BTreeSet<String>,
-    over: impl Fn() -> bool,
-) -> anyhow::Result<()> {
+/// Waits until the head of a member's store is being copied, or until `over` says that it will not be.
+fn wait_for_copy(data_dir: &Path, over: impl Fn() -> bool) -> anyhow::Result<()> {
     let begin = Instant::now();
-    while states(data_dir)? == *before && !over() {
-        ensure!(begin.elapsed() < PATIENCE, "no other state is written");
+    while !data_dir.join(COPY).exists() && !over() {
+        ensure!(begin.elapsed() < PATIENCE, "no copy is written");
         wait::let_pass(Duration::from_millis(1));
     }
     Ok(())
@@ -96,7 +87,7 @@ fn defragment(endpoint: &str, limit: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Half of the kills happen while the new state is written, half at a random time.
+/// Half of the kills happen while the copy is written, half at a random time.
 #[test]
 fn kill_9_while_room_is_given_back_loses_nothing() -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(seed());
@@ -108,19 +99,17 @@ fn kill_9_while_room_is_given_back_loses_nothing() -> anyhow::Result<()> {
     let rounds = runs(6);
     for round in 0..rounds {
         leave_gaps(&caller, round, 5_000, SMALL)?;
-        let before = states(&data_dir)?;
         let endpoint = endpoints[0].clone();
         let asked = thread::spawn(move || defragment(&endpoint, ASKED));
         if round % 2 == 0 {
-            wait_for_another(&data_dir, &before, || asked.is_finished())?;
+            wait_for_copy(&data_dir, || asked.is_finished())?;
         }
         load.wait_acknowledged(random.random_range(1..60))?;
         cluster.member(0).kill()?;
         // It does not matter whether it had finished.
         let _answer = asked.join();
         cluster.member(0).restart()?;
-        let left = states(&data_dir)?;
-        ensure!(left.len() == 1, "round {round}: {left:?} are there after the start");
+        wait::until("the unfinished copy is deleted", || Ok(!data_dir.join(COPY).exists()))?;
     }
     let ledger = load.stop()?;
     defragment(&endpoints[0], PATIENCE)?;
@@ -135,12 +124,12 @@ fn kill_9_while_room_is_given_back_loses_nothing() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Values that do not compress leave sled by themselves. Their files then shrink without a copy of the state, and survive one.
+/// Values that do not compress leave sled by themselves. Their files then shrink, and survive a copy of the head.
 #[test]
 fn files_of_values_follow_their_live_data() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
     let (endpoints, data_dir) = (cluster.endpoints(), cluster.members()[0].data_dir().to_owned());
-    let (caller, before) = (Caller::new(&endpoints)?, states(&data_dir)?);
+    let caller = Caller::new(&endpoints)?;
     let hold = |values: usize| {
         wait::ok("the files have the live values and little else", || {
             let (bytes, live) = (file_bytes(&value_files(&data_dir)?)?, (values * LARGE) as u64);
@@ -152,11 +141,9 @@ fn files_of_values_follow_their_live_data() -> anyhow::Result<()> {
     hold(20)?;
     leave_gaps(&caller, 1, 3000, LARGE)?;
     hold(320)?;
-    ensure!(states(&data_dir)? == before, "the whole state was copied");
 
     let (expected, _) = caller.all(&endpoints[0], "gaps/")?;
     defragment(&endpoints[0], PATIENCE)?;
-    wait::until("the old state is deleted", || Ok(states(&data_dir)?.is_disjoint(&before)))?;
     leave_gaps(&caller, 2, 200, LARGE)?;
     cluster.member(0).kill()?;
     cluster.member(0).restart()?;
@@ -165,37 +152,22 @@ fn files_of_values_follow_their_live_data() -> anyhow::Result<()> {
     hold(340)
 }
 
-#[test]
-fn a_defragmentation_names_a_file_of_values_that_is_gone() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Program::kvd()?, 1, &["--snapshot-count=1".to_owned()])?;
-    let (endpoints, data_dir) = (cluster.endpoints(), cluster.members()[0].data_dir());
-    Caller::new(&endpoints)?.put("large", "v".repeat(LARGE))?;
-    fs::remove_file(wait::ok("the value is in a file", || {
-        value_files(data_dir)?.pop().context("none")
-    })?)?;
-    let refused = defragment(&endpoints[0], PATIENCE).err().context("it has succeeded")?;
-    ensure!(format!("{refused:#}").contains("values/1: No such file"), "{refused:#}");
-    let is_final = matches!(refused.downcast_ref(), Some(kvd_client::Error::Refused { .. }));
-    ensure!(is_final, "the client has tried again: {refused:#}");
-    Ok(())
-}
-
 /// Members free space without a request, while clients write.
 #[test]
 fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
     let cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
     let endpoints = cluster.endpoints();
     let caller = Caller::new(&endpoints)?;
-    let before: Vec<_> = cluster
-        .members()
-        .iter()
-        .map(|member| states(member.data_dir()))
-        .collect::<Result<_, _>>()?;
     let shape = Shape { prefix: "w".to_owned(), writers: 4, value_bytes: 300 };
     let load = Load::start(&endpoints, shape)?;
     leave_gaps(&caller, 0, 30_000, MEDIUM)?;
-    for (member, before) in cluster.members().iter().zip(&before) {
-        wait_for_another(member.data_dir(), before, || false)?;
+    for member in cluster.members() {
+        wait::ok("the space is free", || {
+            let state = RealDisk::new(member.data_dir()).used_bytes(Path::new("member/state-1"))?;
+            let alive = caller.status(member.client_url())?.db_size_in_use.unsigned_abs();
+            ensure!(state < alive * 3 / 2 + (8 << 20), "{state} bytes for {alive}");
+            Ok(())
+        })?;
         member.wait_log_for("freed disk space", PATIENCE)?;
     }
     load.wait_acknowledged(200)?;
@@ -204,9 +176,6 @@ fn room_comes_back_on_every_member_by_itself() -> anyhow::Result<()> {
     caller.put("last", "write")?;
     caller.ensure_same_hashes()?;
     for endpoint in &endpoints {
-        let status = caller.status(endpoint)?;
-        let (taken, alive) = (status.db_size, status.db_size_in_use);
-        ensure!(taken < 3 * alive + (32 << 20), "{endpoint}: {taken} bytes for {alive}");
         ledger.ensure_kept(&caller.all(endpoint, "w")?.0).with_context(|| endpoint.clone())?;
     }
     let alarming = cluster.unexpected_log_lines(&[]);

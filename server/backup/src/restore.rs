@@ -16,7 +16,7 @@ use std::thread;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use kvd_config::{Config, Invocation};
-use kvd_core::checkpoint::Meta;
+use kvd_core::checkpoint::{Meta, Table};
 use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId, Revision};
@@ -179,13 +179,8 @@ pub fn write_first_state(
     revisions_skipped: i64,
 ) -> anyhow::Result<Meta> {
     let (number, path) = data_dir.next_state()?;
-    let free = Arc::clone(data_dir.disk());
-    let options = StoreOptions {
-        flushed: Box::new(|_took| {}),
-        rest: Box::new(|_length| {}),
-        free_bytes: Box::new(move || free.free_bytes()),
-    };
-    let mut store = Receiver::alone(SledStore::open(&path, options)?)?;
+    let head = SledStore::open(&path, StoreOptions::alone(Arc::clone(data_dir.disk()))?)?;
+    let mut store = Receiver::alone(head, Arc::new(|| Ok(true)))?;
     let mut put = |piece| -> anyhow::Result<()> {
         match piece {
             Piece::Row { table, id, row } => {
@@ -221,7 +216,9 @@ pub fn write_first_state(
         "--bump-revision would raise the revision above {revision_max}"
     );
     rows.into_iter().try_for_each(put)?;
-    store.finish(meta.clone())?;
+    if !store.finish(meta.clone())?.shards().is_empty() {
+        data_dir.require(Format::of_rows(Table::Shard))?;
+    }
     data_dir.switch(number)?;
     Ok(meta)
 }

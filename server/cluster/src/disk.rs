@@ -28,6 +28,9 @@ echo; read -r _; fsfreeze --unfreeze .";
 const CUT: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
+/// The name of the file that takes the space.
+const FILLER: &str = "somebody else's";
+
 /// The kind of file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -143,7 +146,7 @@ impl LoopDisk {
     /// Fills it to the last byte with another file.
     pub fn fill(&self) -> anyhow::Result<Filler> {
         self.ensure_mounted()?;
-        let path = self.mount.join("somebody else's");
+        let path = self.mount.join(FILLER);
         let mut file = File::create(&path)?;
         let mut piece = vec![b'x'; 1 << 20];
         loop {
@@ -158,6 +161,15 @@ impl LoopDisk {
         }
         // Sync, because the disk is only full once the blocks are allocated.
         let _full = file.sync_all();
+        Ok(Filler { path })
+    }
+
+    /// Fills it with another file, until so many bytes are left for the programs that use it.
+    pub fn leave(&self, bytes: u64) -> anyhow::Result<Filler> {
+        self.ensure_mounted()?;
+        let (path, free) = (self.mount.join(FILLER), rustix::fs::statvfs(&self.mount)?);
+        let taken = (free.f_bfree * free.f_frsize).saturating_sub(bytes).max(1);
+        rustix::fs::fallocate(File::create(&path)?, rustix::fs::FallocateFlags::empty(), 0, taken)?;
         Ok(Filler { path })
     }
 

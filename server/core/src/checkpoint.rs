@@ -63,6 +63,8 @@ pub enum Table {
     Retired = 13,
     /// Files with large values: number to checksums and dead blocks. Only the store sees these rows.
     ValueFile = 14,
+    /// Further databases with blocks: number to length, checksum and dead blocks. Only the store sees these rows.
+    Shard = 15,
 }
 
 impl Table {
@@ -83,6 +85,7 @@ impl Table {
             Self::Dictionary,
             Self::Retired,
             Self::ValueFile,
+            Self::Shard,
         ];
         all.into_iter().find(|table| *table as u8 == number)
     }

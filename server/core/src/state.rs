@@ -291,6 +291,21 @@ impl State {
         self.shared.history.marked_blocks() >= COMPACT_BLOCKS_MAX
     }
 
+    /// The most bytes of tombstones that deleting all keys would add to the history.
+    pub fn tombstone_bytes(&self) -> u64 {
+        /// The key's tag and length, its revision, and the record's head in its block.
+        const OVERHEAD_BYTES: u64 = 20;
+        let keys = self.shared.read();
+        keys.index.live_key_bytes() + OVERHEAD_BYTES * keys.index.live_keys()
+    }
+
+    /// The most table rows that compactions and the ends of leases could change: one for each lease, and for each block
+    /// with several records.
+    pub fn rows_to_mark(&self) -> u64 {
+        let leases = self.shared.read().leases.count();
+        leases + self.shared.history.shared_blocks_max()
+    }
+
     /// Whether physical compaction still has work.
     pub fn is_compacting(&self) -> bool {
         self.sweep.is_some()

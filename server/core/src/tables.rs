@@ -231,7 +231,8 @@ impl Tables {
             | Table::Session
             | Table::Answer
             | Table::Retired
-            | Table::ValueFile => {}
+            | Table::ValueFile
+            | Table::Shard => {}
         }
         Ok(())
     }

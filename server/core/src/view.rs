@@ -32,7 +32,7 @@ use crate::tables::{Members, Tables, row_hash};
 
 pub use self::pieces::{EncodedKvs, EncodedRange, KvPieces};
 pub use crate::mvcc::hash::{KvHash, record_key};
-pub use crate::mvcc::history::{Access, Converted, Run, Scrubbed, Sparse};
+pub use crate::mvcc::history::{Access, BlockUse, Converted, Run, Scrubbed, Sparse};
 pub use crate::mvcc::record::Record;
 pub use crate::outcome::ReadError;
 
@@ -203,12 +203,21 @@ impl View {
         Ok(Ok(()))
     }
 
-    /// Neighbouring blocks after that change from which compaction removed many records; [`State::merge`] packs them
-    /// again. `None` if there are no more. Reads from the disk.
+    /// Neighbouring blocks after that change that `is_wanted` picks; [`State::merge`] packs them again. `None` if there
+    /// are no more. Reads from the disk.
     ///
     /// [`State::merge`]: crate::state::State::merge
-    pub fn sparse_after(&self, after: Option<ChangeId>) -> Result<Option<Sparse>, ReadError> {
-        self.parts.shared.history.sparse_after(after)
+    pub fn sparse_after(
+        &self,
+        after: Option<ChangeId>,
+        is_wanted: &dyn Fn(BlockUse) -> bool,
+    ) -> Result<Option<Sparse>, ReadError> {
+        self.parts.shared.history.sparse_after(after, is_wanted)
+    }
+
+    /// Visits all blocks with live records.
+    pub fn each_block(&self, visit: &mut dyn FnMut(BlockUse)) {
+        self.parts.shared.history.each_block(visit);
     }
 
     /// Verifies the values in about this many blocks from a change on; begin with one block. With a compressor, it also

@@ -8,8 +8,10 @@ use kvd_proto::peer::Report;
 
 use crate::apply::Published;
 use crate::handover::Handovers;
+use crate::peer::identity::PROTOCOL;
 use crate::peer::pool::Peers;
 use crate::raft::Raft;
+use crate::space::Space;
 use crate::unlogged::Unlogged;
 
 /// The sources of knowledge about the cluster. It has no state of its own; clones share the sources.
@@ -20,6 +22,7 @@ pub(crate) struct Cluster {
     pub(crate) published: Published,
     pub(crate) handovers: Arc<Handovers>,
     pub(crate) unlogged: Arc<Unlogged>,
+    pub(crate) space: Arc<Space>,
 }
 
 impl Cluster {
@@ -47,9 +50,16 @@ impl Cluster {
         self.view().members().present.get(&self.own_id()).is_some_and(|own| own.is_learner)
     }
 
+    /// Whether every member was last heard with this release or a newer one, so that none need go back.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        let (members, table) = (self.raft.peer_urls(), self.peers.table());
+        let mut others = members.keys().chain(table.keys()).filter(|id| **id != self.own_id());
+        others.all(|id| table.get(id).is_some_and(|it| it.minor >= Some(PROTOCOL.1)))
+    }
+
     /// This member's report for the others.
     pub(crate) fn report(&self) -> Report {
-        self.unlogged.tell(self.handovers.report())
+        Report { room: Some(self.space.report()), ..self.unlogged.tell(self.handovers.report()) }
     }
 
     /// Takes the news in another member's report.

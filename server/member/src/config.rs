@@ -11,7 +11,7 @@ use kvd_core::members::Rules;
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::datadir::MarkerFiles;
 use kvd_storage::fs::Disk;
-use kvd_storage::space::Level;
+use kvd_storage::space::{Level, SpaceWatch};
 use kvd_telemetry::metrics::Meters;
 use kvd_telemetry::traces::Traces;
 use tokio::runtime::Handle;
@@ -97,9 +97,6 @@ impl NodeLimits {
     }
 }
 
-/// Returns a number of free bytes without blocking.
-pub type FreeBytes = Arc<dyn Fn() -> u64 + Send + Sync>;
-
 /// The environment of a member: real in production, simulated in the simulator.
 pub struct World {
     /// Where blocking work runs.
@@ -118,18 +115,14 @@ pub struct World {
     pub checkpoint_delay: SyncDelay,
     /// For how long a simulated process is paused from now on.
     pub pause: SyncDelay,
-    /// Bytes of one segment of the log.
-    pub segment_bytes: u64,
     /// The notes for the member's next start.
     pub markers: MarkerFiles,
     /// The checkpoint stores.
     pub stores: Arc<dyn Stores>,
-    /// How much room the device has.
-    pub space: watch::Receiver<Level>,
-    /// Whether so many bytes can be written. Releases the reserve if they need it.
-    pub room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
-    /// Free bytes on the device at the last measurement.
-    pub free_bytes: FreeBytes,
+    /// The free space of its devices. Something else measures it regularly.
+    pub volume: Arc<SpaceWatch>,
+    /// Changes with the level of that space.
+    pub levels: watch::Receiver<Level>,
     /// Random numbers, also for secrets.
     pub random: Random,
     /// Metrics.

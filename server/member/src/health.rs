@@ -7,7 +7,7 @@ pub(crate) mod disk;
 use std::sync::Arc;
 
 use kvd_proto::peer::HealthReport;
-use kvd_storage::space::Level;
+use kvd_storage::space::SpaceWatch;
 use tokio::sync::watch;
 
 pub use self::disk::DiskHealth;
@@ -76,8 +76,9 @@ struct SharedHealth {
 }
 
 impl Health {
-    pub(crate) fn new(space: watch::Receiver<Level>, timing: Timing, presence: Presence) -> Self {
-        let (disk, condition) = (DiskWatch::new(space, timing, presence), watch::Sender::default());
+    pub(crate) fn new(volume: Arc<SpaceWatch>, timing: Timing, presence: Presence) -> Self {
+        let (disk, condition) =
+            (DiskWatch::new(volume, timing, presence), watch::Sender::default());
         Self { inner: Arc::new(SharedHealth { disk, condition }) }
     }
 

@@ -45,6 +45,7 @@ mod quorum;
 mod raft;
 pub mod refusals;
 pub mod request;
+mod space;
 pub mod stores;
 mod tasks;
 pub mod threads;

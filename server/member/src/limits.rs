@@ -41,9 +41,6 @@ pub(crate) const SLOW_SYNC_MIN: Duration = Duration::from_millis(10);
 /// A disk counts as slow or stalled only if it takes this many times as long as another voter's.
 pub(crate) const SLOWER_FACTOR: u32 = 10;
 
-/// Free bytes for a marker or a FORMAT file, with room for the file system's own needs.
-pub(crate) const SMALL_FILE_BYTES: u64 = 1 << 20;
-
 /// Syncs of which the median is a disk's usual time. Older ones are forgotten.
 pub(crate) const SYNC_SAMPLES: usize = 9;
 
@@ -57,24 +54,26 @@ pub const APPLY_SLICE_ENTRIES: usize = 64;
 /// cost, and consensus goes on meanwhile.
 pub(crate) const APPLY_AT_ONCE_ENTRIES_MAX: usize = 32;
 
-/// Bytes of changes after which a checkpoint is cut. More would take memory and make starts slow; fewer would cost the
-/// disk.
-pub const CHECKPOINT_BYTES: u64 = 8 << 20;
+/// Bytes of changes in no durable checkpoint, in quarters of the bytes of one checkpoint, from which this member's clients
+/// write only a trickle, until the checkpoint in flight is durable.
+pub(crate) const UNSEALED_TRICKLE: u64 = 8;
 
-/// Bytes of changes in no durable checkpoint from which this member's clients write only a trickle, until the checkpoint in
-/// flight is durable.
-pub(crate) const UNSEALED_BYTES_TRICKLE: u64 = 2 * CHECKPOINT_BYTES;
+/// The same at which applying waits for that checkpoint, so that a disk that is slower than the clients of other members
+/// does not fill the memory. Then all clients of this member wait.
+pub(crate) const UNSEALED_MAX: u64 = 24;
 
-/// Bytes of such changes at which applying waits for that checkpoint, so that a disk that is slower than the clients of
-/// other members does not fill the memory. Then all clients of this member wait.
-pub const UNSEALED_BYTES_MAX: u64 = 6 * CHECKPOINT_BYTES;
+/// The same at which applying waits even within a batch: a few small entries can delete or copy much.
+pub(crate) const UNSEALED_WITHIN_BATCH_MAX: u64 = 32;
 
-/// Bytes of such changes at which applying waits even within a batch: a few small entries can delete or copy much.
-pub(crate) const UNSEALED_BYTES_WITHIN_BATCH_MAX: u64 = 8 * CHECKPOINT_BYTES;
+/// The same from which the checkpoint in flight makes no more pauses. Its pauses keep writes quick, but beyond
+/// [`UNSEALED_TRICKLE`] they would hold them up.
+pub(crate) const UNSEALED_URGENT: u64 = 5;
 
-/// Bytes of such changes from which the checkpoint in flight makes no more pauses. Its pauses keep writes quick, but
-/// beyond [`UNSEALED_BYTES_TRICKLE`] they would hold them up.
-pub(crate) const UNSEALED_BYTES_URGENT: u64 = CHECKPOINT_BYTES + CHECKPOINT_BYTES / 4;
+/// Bytes that a lone entry takes in the log: one sector.
+pub(crate) const ENTRY_BYTES_MIN: u64 = 512;
+
+/// Bytes that sled may write for one row with marks: the row, the mark of its older version, and their leaves.
+pub(crate) const MARK_BYTES: u64 = 256;
 
 /// A changed state is checkpointed at least this often, so that a start has little to replay.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
@@ -127,7 +126,7 @@ pub(crate) const RECLAIM_LOOK: Duration = Duration::from_secs(2);
 /// Pause after a failed attempt to free disk space, unless a client asks for another attempt.
 pub(crate) const RECLAIM_RETRY: Duration = Duration::from_secs(30);
 
-/// Disk space is freed if the state takes more than this percentage of its live data, or of the space that its data
+/// sled's first database is copied if it takes more than this percentage of its live data, or of the space that its data
 /// took when it was last rewritten.
 pub(crate) const RECLAIM_RATIO_PERCENT: u64 = 200;
 
@@ -139,17 +138,17 @@ pub(crate) const RECLAIM_COMPACTED_PERCENT: u64 = 133;
 /// between.
 pub(crate) const RECLAIM_PAUSE: u32 = 1;
 
-/// Bytes that must stay free beside a rewritten state; otherwise writes of clients would be refused because of it.
-pub(crate) const RECLAIM_SPARE_BYTES: u64 = 192 << 20;
+/// A shard or a file of values is copied if one in so many of its bytes is dead, so freeing a byte copies at most four.
+pub(crate) const RECLAIM_DEAD_ONE_IN: u64 = 5;
+
+/// The same while space is short, or if a client asks.
+pub(crate) const RECLAIM_THOROUGH_ONE_IN: u64 = 32;
 
 /// Size in bytes from which it matters whether the system keeps a state's rarely read history in memory.
 pub(crate) const HISTORY_BYTES: u64 = 256 << 20;
 
 /// Revisions per key from which a state is mostly history.
 pub(crate) const HISTORY_REVISIONS_PER_KEY: u64 = 4;
-
-/// A state is not rewritten if that would free fewer bytes than this.
-pub(crate) const RECLAIM_WORTH_BYTES: u64 = 32 << 20;
 
 /// Bytes of values that a write compresses on the thread that serves clients, in less than a millisecond. More are
 /// compressed by a reader's thread.
@@ -200,19 +199,6 @@ pub(crate) const STATE_REBUILDS_FORGOTTEN_AFTER: Duration = Duration::from_secs(
 /// How long physical compaction waits for a reader before the log warns: until that reader ends, no disk space is
 /// freed.
 pub(crate) const COMPACTION_BLOCKED_TOLD_AFTER: Duration = Duration::from_secs(60);
-
-/// The most bytes of log that are kept for a follower that is slow or that receives a state, if the log has these bytes
-/// and the device has those free. Beyond it, the follower is sent a newer state.
-///
-/// A large store takes minutes to send, so a fixed limit would keep a member from ever catching up under load. A quarter
-/// leaves room for the store to grow, and to be copied.
-pub(crate) fn log_bytes_max(log_bytes: u64, free_bytes: u64) -> u64 {
-    const BYTES_MIN: u64 = 1 << 30;
-    BYTES_MIN.max(log_bytes.saturating_add(free_bytes) / 4)
-}
-
-/// Bytes by which the log may exceed that limit before a slow follower is given up, because the log is purged in steps.
-pub(crate) const LOG_SLACK_BYTES: u64 = 256 << 20;
 
 /// The most bytes of log kept because the journal of the backup lacks them.
 pub(crate) const LOG_RETAINED_FOR_BACKUP_BYTES: u64 = 256 << 20;

@@ -15,9 +15,7 @@ use kvd_member::Dialer;
 use kvd_member::config::{MemberConfig, NodeLimits, World};
 use kvd_member::fatal::FatalSignal;
 use kvd_member::lifecycle::{Flags, Identified, InitialCluster, check_releases, identify};
-use kvd_member::limits::{
-    CHECKPOINT_BYTES, COMPRESSION_POLL, STATE_COMPARE_INTERVAL, STATE_SAMPLE_ENTRIES,
-};
+use kvd_member::limits::{COMPRESSION_POLL, STATE_COMPARE_INTERVAL, STATE_SAMPLE_ENTRIES};
 use kvd_member::stores::LiveState;
 use kvd_member::stores::sled::SledStores;
 use kvd_member::threads::Threads;
@@ -25,7 +23,7 @@ use kvd_net::listen::Port;
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::datadir::{DataDir, DataDirError};
 use kvd_storage::fs::{Disk, RealDisk};
-use kvd_storage::space::{Level, SpaceWatch, Thresholds};
+use kvd_storage::space::{GRAIN_BYTES, Level, Room, SpaceWatch};
 use kvd_telemetry::metrics::Meters;
 use kvd_telemetry::traces::Traces;
 use prometheus_client::metrics::gauge::Gauge;
@@ -34,19 +32,13 @@ use tokio::sync::watch;
 
 use super::random_number;
 
-/// Size of a log segment. A few segments always exist, so they must be small compared to a small state.
-const SEGMENT_BYTES: u64 = 16 << 20;
-
-/// Free bytes that a start may need, to open the stores and to create new log segments.
-const START_BYTES: u64 = 4 * SEGMENT_BYTES + (16 << 20);
-
 /// Interval between attempts to lock a data directory that another process holds.
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
 /// Interval between checks of the free disk space. Health checks must fail within a second of a full disk.
 const SPACE_POLL: Duration = Duration::from_millis(250);
 
-/// Free bytes from which these checks are four times as rare: few disks write as much in a second.
+/// Bytes for growth from which these checks are four times as rare: few disks write as much in a second.
 const AMPLE_BYTES: u64 = 2 << 30;
 
 /// The parts that a member shares with the rest of the process.
@@ -99,7 +91,7 @@ pub(super) async fn open_world(
         &initial,
         &mut data_dir,
         log.as_deref(),
-        SEGMENT_BYTES,
+        GRAIN_BYTES,
         incarnation,
     )
     .await?;
@@ -111,20 +103,18 @@ pub(super) async fn open_world(
     let wal_disk = config.wal_dir.is_some().then(|| Arc::new(RealDisk::new(&wal)) as Arc<dyn Disk>);
     let free_bytes = meters.disk_free_bytes.clone();
     let folders = Folders { data: config.data_dir.clone(), log: config.wal_dir.clone() };
-    let space = watch_space(folders, &disk, wal_disk, free_bytes, &shutdown)?;
-    let measured = Arc::clone(&space.0);
-    // Deletes the reserve file if needed, so that a member can start on a full disk.
-    if let Err(error) = space.0.make_room(START_BYTES) {
+    let volume =
+        SpaceWatch::new(GRAIN_BYTES, Arc::clone(&disk), "member/ballast".into(), wal_disk)?;
+    if let Err(error) = volume.make_room_for_start() {
         tracing::warn!(%error, "the reserve file could not be deleted to free disk space");
     }
+    let volume = Arc::new(volume);
     // On a thread, because reading a large state takes seconds.
-    let counted = meters.clone();
-    let opened = tokio::task::spawn_blocking(move || SledStores::open(data_dir, &counted));
+    let (watch, counted) = (Arc::clone(&volume), meters.clone());
+    let opened = tokio::task::spawn_blocking(move || SledStores::open(data_dir, watch, &counted));
     let (stores, live) = opened.await??;
-    let room = {
-        let watch = Arc::clone(&space.0);
-        Arc::new(move |bytes| watch.make_room(bytes).unwrap_or(false))
-    };
+    // Not earlier, or the reserve file could take the room that opening needs.
+    let levels = watch_space(folders, Arc::clone(&volume), free_bytes, shutdown.clone());
     let world = World {
         threads: Threads::Os,
         clients,
@@ -134,12 +124,10 @@ pub(super) async fn open_world(
         sync_delay: Arc::new(|| Duration::ZERO),
         checkpoint_delay: Arc::new(|| Duration::ZERO),
         pause: Arc::new(|| Duration::ZERO),
-        segment_bytes: SEGMENT_BYTES,
         markers,
         stores: Arc::new(stores),
-        space: space.1,
-        free_bytes: Arc::new(move || measured.free_bytes()),
-        room,
+        volume,
+        levels,
         random: Arc::new(Mutex::new(rand::random::<u64>)),
         meters,
         traces,
@@ -229,39 +217,25 @@ pub(super) fn member_config(
 /// Checks the free disk space regularly, on a thread, because writing the reserve file takes time.
 fn watch_space(
     folders: Folders,
-    disk: &Arc<dyn Disk>,
-    wal_disk: Option<Arc<dyn Disk>>,
+    volume: Arc<SpaceWatch>,
     free_bytes: Gauge,
-    shutdown: &Shutdown,
-) -> anyhow::Result<(Arc<SpaceWatch>, watch::Receiver<Level>)> {
-    let thresholds = Thresholds::new(SEGMENT_BYTES, 4 * CHECKPOINT_BYTES);
-    let ballast = Path::new("member/ballast").to_owned();
-    let space = SpaceWatch::new(Arc::clone(disk), ballast, thresholds, SPACE_POLL)?;
-    let space = Arc::new(match wal_disk {
-        Some(wal_disk) => space.with_log(wal_disk),
-        None => space,
-    });
-    if space.level() < Level::Plenty {
-        folders.tell(&space);
-    }
-    let (levels, receiver) = watch::channel(space.level());
-    let (polled, shutdown) = (Arc::clone(&space), shutdown.clone());
+    shutdown: Shutdown,
+) -> watch::Receiver<Level> {
+    let (levels, receiver) = watch::channel(Level::Plenty);
     tokio::spawn(async move {
-        let started = tokio::time::Instant::now();
         while !shutdown.is_begun() {
-            let looking = Arc::clone(&polled);
-            let now = started.elapsed();
-            let look = tokio::task::spawn_blocking(move || looking.poll(now)).await;
-            free_bytes.set(i64::try_from(polled.free_bytes()).unwrap_or(i64::MAX));
-            if let Ok(Ok(Some(level))) = look {
-                folders.tell(&polled);
-                levels.send_replace(level);
+            let looking = Arc::clone(&volume);
+            let _as_before = tokio::task::spawn_blocking(move || looking.measure()).await;
+            let room = volume.room();
+            free_bytes.set(i64::try_from(room.free_bytes).unwrap_or(i64::MAX));
+            if levels.send_if_modified(|level| std::mem::replace(level, room.level) != room.level) {
+                folders.tell(room);
             }
-            tokio::time::sleep(SPACE_POLL * if polled.free_bytes() < AMPLE_BYTES { 1 } else { 4 })
+            tokio::time::sleep(SPACE_POLL * if room.growth_bytes() < AMPLE_BYTES { 1 } else { 4 })
                 .await;
         }
     });
-    Ok((space, receiver))
+    receiver
 }
 
 /// The data directory and the log directory, which may be on different devices.
@@ -273,18 +247,18 @@ struct Folders {
 
 impl Folders {
     /// Logs how much space is free, and the consequences.
-    fn tell(&self, space: &SpaceWatch) {
-        let log = self.log.as_ref().filter(|_| space.is_of_log());
-        let directory = log.unwrap_or(&self.data).display();
-        let free_bytes = space.free_bytes();
-        let Thresholds { low_bytes, critical_bytes } = space.thresholds();
-        match space.level() {
+    fn tell(&self, room: Room) {
+        let directory =
+            self.log.as_ref().filter(|_| room.is_of_log).unwrap_or(&self.data).display();
+        let (Room { free_bytes, low_bytes, .. }, critical_bytes) =
+            (room, room.plan.critical_bytes());
+        match room.level {
             Level::Plenty => {
                 tracing::info!(%directory, free_bytes, "the disk has enough free space again")
             }
             Level::Low => tracing::warn!(
                 %directory, free_bytes, low_bytes,
-                "the disk is nearly full: writes that add data are refused while this member leads"
+                "the disk is nearly full: writes that add data are refused unless a quorum of other members has room"
             ),
             Level::Critical => tracing::error!(
                 %directory, free_bytes, critical_bytes,

@@ -90,6 +90,7 @@ fn set_node(figures: &Figures, status: &Status) {
     figures.disk_nearly_full.set(i64::from(status.is_disk_nearly_full));
     figures.sick.set(i64::from(matches!(status.hindrance, Some(Unavailable::Sick(_)))));
     figures.disk_stalled_seconds.set(status.disk_stalled.as_secs_f64());
+    figures.disk_used_bytes.set(signed(status.disk_used_bytes));
     figures.db_bytes.set(signed(status.db_size));
     figures.watch_streams.set(signed(status.watches.streams as u64));
     figures.watchers.set(signed(status.watches.watchers as u64));

@@ -121,8 +121,8 @@ impl MaintenanceService {
         match self.node.maintenance().defragment(caller).await {
             // As in etcd, the answer has no header.
             Ok(()) => Ok(pb::DefragmentResponse { header: None }),
-            // A client would repeat the whole copy until its deadline, with the same end.
-            Err(reason @ ReclaimError::Unlinked(_)) => {
+            // A client would repeat the call until its deadline, with the same end.
+            Err(reason @ ReclaimError::NoSpace) => {
                 Err(Status::failed_precondition(format!("kvd: {reason}")))
             }
             Err(reason) => Err(Status::unavailable(format!("kvd: {reason}"))),

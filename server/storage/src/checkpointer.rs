@@ -17,11 +17,6 @@ use kvd_core::ids::LogId;
 /// Longest wait for the log or for room before the next check; a wake-up may end it earlier.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// The engine rewrites a page for most of its items, and moves pages.
-const WRITE_FACTOR: u64 = 4;
-/// Room that a commit needs besides the bytes it writes.
-const SPARE_BYTES: u64 = 32 * 1024 * 1024;
-
 /// The connections between the checkpointer and the rest of the member.
 pub struct Gates {
     /// The entry up to which the log is durable; `None` while the log is empty.
@@ -140,15 +135,10 @@ impl Checkpointer {
     }
 }
 
-/// Room that must be free before a checkpoint is begun.
-pub fn needed_bytes(checkpoint: &Checkpoint) -> u64 {
-    let blocks = checkpoint.blocks.iter().map(|(_, block)| block.len() + 64);
-    let rows = checkpoint
-        .rows
-        .iter()
-        .map(|(_, id, row)| 2 * id.len() + row.as_ref().map_or(0, |row| row.len()) + 128);
-    let bytes: usize = blocks.chain(rows).sum::<usize>() + checkpoint.freed.len() * 64;
-    (bytes as u64).saturating_mul(WRITE_FACTOR).saturating_add(SPARE_BYTES)
+/// Room without which a checkpoint is not begun, so that it does not fill the device in vain at each attempt. The store
+/// may ask for more.
+fn needed_bytes(checkpoint: &Checkpoint) -> u64 {
+    crate::space::stored(checkpoint.blocks.iter().map(|(_, block)| block.len() as u64).sum())
 }
 
 /// Wakes a waiting checkpointer when the log became durable, room was made, or the member stops.
@@ -238,7 +228,7 @@ mod tests {
             }),
             room: Box::new({
                 let room = Arc::clone(&room);
-                move |bytes| bytes > SPARE_BYTES && *room.lock().unwrap()
+                move |_bytes| *room.lock().unwrap()
             }),
             report: Box::new(move |message| report.send(message).unwrap()),
         };

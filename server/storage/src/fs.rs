@@ -8,6 +8,7 @@ mod direct;
 mod real;
 #[cfg(feature = "testing")]
 mod sim;
+mod volume;
 
 use std::io;
 use std::path::Path;
@@ -56,8 +57,10 @@ pub trait Disk: Send + Sync {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Takes the exclusive lock of a file, and creates the file if needed. The lock is held until the guard is dropped.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
-    /// Bytes that an unprivileged process may still write.
+    /// Bytes that this process may still write; a huge number if the file system states no size.
     fn free_bytes(&self) -> io::Result<u64>;
+    /// Bytes that the files below a folder occupy on its device.
+    fn used_bytes(&self, folder: &Path) -> io::Result<u64>;
 }
 
 /// An open file. Reads and writes carry their offset, so that no two users share a cursor.
@@ -76,9 +79,9 @@ pub trait DiskFile: Send + Sync {
     }
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Allocates zeros from `offset` on. Writes them if the device has no faster way.
+    /// Makes the file occupy these bytes. Writes them if the device has no faster way.
     fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
-        write_zeros(self, offset, len)
+        write_noise(self, offset, len)
     }
     /// Makes the content, and the length needed to read it, durable, including data in the device's cache.
     fn sync_data(&self) -> io::Result<()>;
@@ -89,17 +92,23 @@ pub trait DiskFile: Send + Sync {
     }
 }
 
-/// Number of zero bytes written at once.
-const ZEROS_BYTES: usize = 256 * 1024;
+/// Whether an error means that the device, or this user's share of it, is full.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
 
-fn write_zeros<F: DiskFile + ?Sized>(file: &F, offset: u64, len: u64) -> io::Result<()> {
-    let zeros = vec![0; ZEROS_BYTES];
-    let mut written = 0;
-    while written < len {
-        let piece =
-            usize::try_from(len - written).map_or(ZEROS_BYTES, |left| left.min(ZEROS_BYTES));
-        file.write_all_at(&zeros[..piece], offset + written)?;
-        written += piece as u64;
+/// Number of bytes of noise written at once.
+const NOISE_BYTES: u64 = 256 * 1024;
+
+/// Zeros would occupy nothing on a file system that compresses, nor would equal blocks on one that deduplicates.
+fn write_noise<F: DiskFile + ?Sized>(file: &F, offset: u64, len: u64) -> io::Result<()> {
+    let (end, mut at) = (offset + len, offset);
+    while at < end {
+        let length = (end - at).min(NOISE_BYTES);
+        let words = (at..at + length).step_by(4).map(|it| crc32c::crc32c(&it.to_le_bytes()));
+        let noise = words.flat_map(|word| word.wrapping_mul(0x9e37_79b9).to_le_bytes());
+        file.write_all_at(&noise.zip(0..length).map(|it| it.0).collect::<Vec<_>>(), at)?;
+        at += length;
     }
     Ok(())
 }

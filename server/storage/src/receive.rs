@@ -11,35 +11,39 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Meta, StoreError, Table};
 
 use crate::fs::RealDisk;
-use crate::sled_store::{Bulk, SledStore};
+use crate::sled_store::{Loading, MayShard, ShardedStore, SledStore};
 use crate::split_store::Filling;
 
 /// A state directory that is being filled.
 pub struct Receiver {
-    bulk: Bulk,
+    sled: Loading,
     files: Filling,
 }
 
 impl Receiver {
     /// Fills an empty store.
-    pub fn new(store: SledStore) -> Result<Self, StoreError> {
-        Ok(Self {
-            files: Filling::new(Arc::new(RealDisk::new(store.dir()))),
-            bulk: Bulk::new(store)?,
-        })
+    pub fn new(store: SledStore, may_shard: MayShard) -> Result<Self, StoreError> {
+        Self::syncing_after(store.plan().flush_bytes(), store, may_shard)
     }
 
-    /// Fills an empty store while no member runs here, so that no log waits for the device.
-    pub fn alone(store: SledStore) -> Result<Self, StoreError> {
-        Ok(Self {
-            files: Filling::alone(Arc::new(RealDisk::new(store.dir()))),
-            bulk: Bulk::alone(store)?,
-        })
+    /// Fills an empty store while no member runs here, so that no log waits for the device. Syncing this much takes
+    /// little longer than syncing a quarter of it.
+    pub fn alone(store: SledStore, may_shard: MayShard) -> Result<Self, StoreError> {
+        Self::syncing_after(4 * store.plan().flush_bytes(), store, may_shard)
+    }
+
+    fn syncing_after(
+        bytes: u64,
+        store: SledStore,
+        may_shard: MayShard,
+    ) -> Result<Self, StoreError> {
+        let files = Filling::new(Arc::new(RealDisk::new(store.dir())), store.plan(), bytes);
+        Ok(Self { files, sled: Loading::new(store, may_shard, bytes)? })
     }
 
     /// Adds a block. Its sequence must not be above the meta's.
     pub fn put_block(&mut self, id: BlockId, block: &Bytes) -> Result<(), StoreError> {
-        self.bulk.block(id, block)
+        self.sled.block(id, block)
     }
 
     /// Adds a [large block](kvd_core::mvcc::LargeBlock::is_one) to a file of values, which needs the fourth format.
@@ -49,13 +53,13 @@ impl Receiver {
 
     /// Adds a table row; each id may occur only once.
     pub fn put_row(&mut self, table: Table, id: &[u8], row: &Bytes) -> Result<(), StoreError> {
-        self.bulk.row(table, id, row)
+        self.sled.row(table, id, row)
     }
 
     /// Makes the state durable and returns its store, ready to become the live one.
-    pub fn finish(mut self, meta: Meta) -> Result<SledStore, StoreError> {
+    pub fn finish(mut self, meta: Meta) -> Result<ShardedStore, StoreError> {
         let (meta, rows) = self.files.finish(&meta)?;
-        rows.iter().try_for_each(|(id, row)| self.bulk.row(Table::ValueFile, id, row))?;
-        self.bulk.finish(meta)
+        rows.iter().try_for_each(|(id, row)| self.sled.row(Table::ValueFile, id, row))?;
+        self.sled.finish(&meta)
     }
 }

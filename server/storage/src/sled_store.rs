@@ -22,7 +22,11 @@ mod keys;
 mod long_ids;
 mod meta;
 mod opening;
+mod pace;
 mod rewrite;
+mod shard;
+mod sharded;
+mod shards;
 mod throttle;
 mod verify;
 
@@ -30,12 +34,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 
-pub(crate) use self::bulk::Bulk;
 use self::dead_ranges::DeadRanges;
 pub(crate) use self::device::holds_checkpoint;
 use self::finder::Finder;
@@ -43,20 +45,16 @@ use self::keys::Name;
 use self::meta::Covered;
 pub use self::opening::{OpenError, is_opening, set_aside};
 pub(crate) use self::opening::{forget_attempts, is_unopened};
+use self::pace::Pace;
+pub use self::pace::StoreOptions;
 use self::rewrite::Changes;
 pub use self::rewrite::{Copied, Rewrite};
+pub(crate) use self::sharded::Loading;
+pub use self::sharded::{MayShard, Part, ShardedStore};
+pub use self::shards::ShardUse;
 use self::verify::Proof;
-
-/// Functions that a store needs from its user.
-pub struct StoreOptions {
-    /// Receives the duration of each flush.
-    pub flushed: Box<dyn Fn(Duration) + Send + Sync>,
-    /// Sleeps for this time, so that other work can use the device and the processors.
-    pub rest: Box<dyn Fn(Duration) + Send + Sync>,
-    /// Bytes that may still be written to the device. A commit that does not fit is refused before sled sees it,
-    /// because an error of sled is final.
-    pub free_bytes: Box<dyn Fn() -> io::Result<u64> + Send + Sync>,
-}
+use crate::fs::is_full;
+use crate::space::Plan;
 
 /// Number of blocks to read under one lock. The garbage collector waits for this lock, and all other reads wait behind
 /// it.
@@ -67,7 +65,7 @@ pub struct SledStore {
     dir: PathBuf,
     tree: sled::Db,
     device: device::Device,
-    options: StoreOptions,
+    pace: Arc<Pace>,
     /// The last committed meta and its digest.
     covered: RwLock<Option<Covered>>,
     /// Blocks that are garbage as of that meta.
@@ -90,10 +88,6 @@ pub struct SledStore {
     unfinished: AtomicBool,
     /// Set by the first error of the device: from then on, earlier syncs are no longer certain.
     failed: AtomicBool,
-    /// Sequence of the last commit that has begun.
-    committing: AtomicU64,
-    /// Sequence of the last commit that is to make no pauses.
-    hurried: AtomicU64,
 }
 
 impl SledStore {
@@ -132,11 +126,9 @@ impl SledStore {
         commit::records(self, checkpoint).map(drop)
     }
 
-    /// Pauses, so that other work can use device and processors.
-    fn rest(&self, length: Duration) {
-        if self.hurried.load(Ordering::Relaxed) != self.committing.load(Ordering::Relaxed) {
-            (self.options.rest)(length);
-        }
+    /// The sizes of files.
+    pub fn plan(&self) -> Plan {
+        self.pace.plan()
     }
 
     fn sequence(&self) -> u64 {
@@ -218,7 +210,7 @@ impl CheckpointStore for SledStore {
         if self.failed.load(Ordering::Acquire) {
             return Err(StoreError::Failed("an earlier commit failed".to_owned()));
         }
-        self.committing.store(checkpoint.meta.sequence, Ordering::Relaxed);
+        self.pace.begin_commit(checkpoint.meta.sequence);
         let result = commit::run(self, checkpoint);
         if matches!(result, Err(StoreError::Failed(_))) {
             self.failed.store(true, Ordering::Release);
@@ -227,11 +219,11 @@ impl CheckpointStore for SledStore {
     }
 
     fn hurry(&self, sequence: u64) {
-        self.hurried.store(sequence, Ordering::Relaxed);
+        self.pace.hurry(sequence);
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {
-        device::allocated_bytes(&self.dir).map_err(failed)
+        self.device.bytes().map_err(failed)
     }
 
     fn expect_no_reads(&self) {
@@ -254,6 +246,11 @@ fn failed(error: impl Into<sled::Error>) -> StoreError {
         },
         error => StoreError::Corrupt(error.to_string()),
     }
+}
+
+/// The error of a write that sled did not make. Unlike a sync, it may be tried again once there is free space.
+fn refused(error: io::Error) -> StoreError {
+    if is_full(&error) { StoreError::NoSpace } else { failed(error) }
 }
 
 #[cfg(test)]

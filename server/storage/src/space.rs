@@ -1,193 +1,203 @@
-//! Free room on the device, the levels derived from it, and a ballast file that can be released.
-//!
-//! A full disk must never reach the log or the checkpoint store, because their errors are final. So the levels keep a
-//! reserve: below `low` the cluster refuses commands that grow the data, below `critical` this member accepts no
-//! entries. The ballast is a file as large as the critical reserve. Releasing it makes room to finish a checkpoint and
-//! purge the log, even if another program has filled the disk.
-//!
-//! Other modules react to the levels; the time is passed in.
+//! Measures a member's volumes for [the plan](Plan), and owns the ballast: a file that is deleted to make room for a
+//! start or a checkpoint, even if another program has filled the disk.
+
+mod plan;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
+use kvd_core::ids::Index;
+
+use self::plan::AMPLE_BYTES;
+pub use self::plan::{
+    CHECKPOINT_BYTES_MAX, GRAIN_BYTES, Level, Plan, Removal, Room, Volume, owed, stored,
+};
 use crate::fs::{Disk, DiskFile, OpenMode};
 
-/// How much room is left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// There is no room even for a checkpoint: the member accepts no entries.
-    Critical,
-    /// The reserve is in use: the cluster refuses commands that grow the data.
-    Low,
-    /// There is enough room.
-    Plenty,
+/// A checkpoint, as far as it matters for free space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// Its last entry.
+    pub index: Index,
+    /// What it would take to remove its data.
+    pub removal: Removal,
 }
 
-/// The limits of the levels.
+/// The result of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Thresholds {
-    /// Free bytes below which the level is low.
-    pub low_bytes: u64,
-    /// Free bytes below which the level is critical.
-    pub critical_bytes: u64,
+pub struct Measured {
+    /// What may grow.
+    pub room: Room,
+    /// The entries up to this one were in the store by then. Later ones may still need room there.
+    pub stored: Index,
 }
 
-/// Extra bytes besides the segments and a checkpoint.
-const LOW_SPARE_BYTES: u64 = 64 * 1024 * 1024;
-/// Extra bytes besides a checkpoint; the checkpointer requires them in addition to what it writes.
-const CRITICAL_SPARE_BYTES: u64 = 32 * 1024 * 1024;
-
-impl Thresholds {
-    /// Limits for a log with segments of this length and an estimated length of one checkpoint.
-    pub fn new(segment_bytes: u64, checkpoint_bytes: u64) -> Self {
-        Self {
-            low_bytes: 2 * segment_bytes + checkpoint_bytes + LOW_SPARE_BYTES,
-            critical_bytes: checkpoint_bytes + CRITICAL_SPARE_BYTES,
-        }
-    }
-
-    /// The level after a measurement. It falls at once, but rises only when free bytes are an eighth above the limit,
-    /// so that it does not flap.
-    #[must_use]
-    pub fn next(&self, level: Level, free_bytes: u64) -> Level {
-        let above = |threshold: u64, risen: bool| {
-            free_bytes >= if risen { threshold } else { threshold + threshold / 8 }
-        };
-        if !above(self.critical_bytes, level > Level::Critical) {
-            Level::Critical
-        } else if !above(self.low_bytes, level > Level::Low) {
-            Level::Low
-        } else {
-            Level::Plenty
-        }
-    }
-}
-
-/// Measures the free room from time to time, and owns the ballast.
+/// See the module.
 pub struct SpaceWatch {
-    disk: Arc<dyn Disk>,
-    /// The log's disk, if the log has a separate device.
-    log: Option<Arc<dyn Disk>>,
-    thresholds: Thresholds,
-    every: Duration,
+    grain: u64,
     /// Never held during a call of the device, because threads that must not block read it.
-    state: Mutex<WatchState>,
-    ballast: Mutex<Ballast>,
+    known: Mutex<Known>,
+    devices: Mutex<Devices>,
+    disk: Arc<dyn Disk>,
 }
 
-struct WatchState {
-    level: Level,
-    /// At the last measurement.
-    free_bytes: u64,
-    /// Whether `free_bytes` are those of the log's separate device.
-    is_of_log: bool,
-    last_look: Option<Duration>,
+struct Known {
+    measured: Measured,
+    durable: Contents,
+    in_flight: Contents,
+    shortages: u64,
+}
+
+struct Devices {
+    state: Device,
+    /// If the log has a folder of its own.
+    log: Option<Device>,
+    ballast: Ballast,
 }
 
 impl SpaceWatch {
-    /// A watch that measures at most once per `every`, with its ballast at `ballast` (a path of `disk`).
+    /// Watches the disk of a data directory, with its ballast at this path, and the folder of a log outside it.
     pub fn new(
+        grain: u64,
         disk: Arc<dyn Disk>,
         ballast: PathBuf,
-        thresholds: Thresholds,
-        every: Duration,
+        log: Option<Arc<dyn Disk>>,
     ) -> io::Result<Self> {
-        let free_bytes = disk.free_bytes()?;
-        let level = thresholds.next(Level::Plenty, free_bytes);
-        let ballast = Mutex::new(Ballast::open(&*disk, ballast)?);
-        let state = Mutex::new(WatchState { level, free_bytes, is_of_log: false, last_look: None });
-        Ok(Self { disk, log: None, thresholds, every, state, ballast })
+        let ballast = Ballast::open(&*disk, ballast)?;
+        let (state, log) = (Device::new(Arc::clone(&disk)), log.map(Device::new));
+        let mut devices = Devices { state, log, ballast };
+        let room = devices.assess(grain, Removal::default(), Level::Plenty)?;
+        let (durable, in_flight, shortages) = Default::default();
+        let known =
+            Known { measured: Measured { room, stored: Index(0) }, durable, in_flight, shortages };
+        Ok(Self { grain, known: Mutex::new(known), devices: Mutex::new(devices), disk })
     }
 
-    /// Also measures the log's separate device; the device with less room counts.
+    /// A watch of an empty simulated device without a limit.
+    #[cfg(feature = "testing")]
     #[must_use]
-    pub fn with_log(self, disk: Arc<dyn Disk>) -> Self {
-        Self { log: Some(disk), ..self }
+    pub fn for_tests() -> Arc<Self> {
+        let watch = Self::new(GRAIN_BYTES, Arc::new(crate::fs::SimDisk::new()), "b".into(), None);
+        Arc::new(watch.expect("a new simulated device does not fail"))
     }
 
-    /// The level at the last measurement.
-    pub fn level(&self) -> Level {
-        self.lock().level
+    /// Counts that the member could not take entries, a checkpoint or a state for lack of room.
+    pub fn note_shortage(&self) {
+        self.known().shortages += 1;
     }
 
-    /// Free bytes at the last measurement.
-    pub fn free_bytes(&self) -> u64 {
-        self.lock().free_bytes
+    /// The number of such shortages so far.
+    pub fn shortages(&self) -> u64 {
+        self.known().shortages
     }
 
-    /// Whether the log's separate device is the one that is short of room.
-    pub fn is_of_log(&self) -> bool {
-        self.lock().is_of_log
+    /// The last measurement.
+    pub fn measured(&self) -> Measured {
+        self.known().measured
     }
 
-    /// The limits of the levels.
-    pub fn thresholds(&self) -> Thresholds {
-        self.thresholds
+    /// What may grow, as of the last measurement.
+    pub fn room(&self) -> Room {
+        self.measured().room
     }
 
-    /// Length of the ballast in bytes.
-    pub fn ballast_bytes(&self) -> u64 {
-        self.ballast().bytes
+    /// The sizes of files, as of the last measurement.
+    pub fn plan(&self) -> Plan {
+        self.room().plan
     }
 
-    /// Measures if it is time; `now` is the time since some fixed moment. Returns the level if it has changed. While
-    /// there is plenty of room, also restores the ballast.
-    pub fn poll(&self, now: Duration) -> io::Result<Option<Level>> {
-        let mut state = self.lock();
-        if state.last_look.is_some_and(|last| now.saturating_sub(last) < self.every) {
-            return Ok(None);
+    /// Notes that a checkpoint was cut.
+    pub fn begin_checkpoint(&self, contents: Contents) {
+        self.known().in_flight = contents;
+    }
+
+    /// Notes that it is durable. Only now may the reserve for the tombstones in it go.
+    pub fn end_checkpoint(&self) {
+        let mut known = self.known();
+        known.durable = known.in_flight;
+    }
+
+    /// Measures. While there is plenty of room, also lets the ballast follow the member's files.
+    pub fn measure(&self) -> io::Result<Room> {
+        let mut devices = self.devices();
+        let (before, contents) = (self.room().level, self.known().durable);
+        let room = devices.assess(self.grain, contents.removal, before)?;
+        self.known().measured = Measured { room, stored: contents.index };
+        let Devices { state, ballast, .. } = &mut *devices;
+        let wanted = room.plan.ballast_bytes(state.volume.own_bytes);
+        let missing = wanted.saturating_sub(ballast.bytes);
+        // A failure is retried at the next measurement. The level must be reported anyway, or a member that has room
+        // again would refuse writes forever.
+        if ballast.bytes > 2 * wanted && room.level == Level::Plenty {
+            let _tried_again = ballast.shrink(wanted);
+        } else if missing > 0 && 2 * missing <= room.growth_bytes() {
+            let _tried_again = ballast.grow(&*self.disk, missing);
         }
-        state.last_look = Some(now);
-        drop(state);
-        let free_for_state = self.disk.free_bytes()?;
-        let free_for_log = self.log.as_ref().map(|log| log.free_bytes()).transpose()?;
-        let free = free_for_state.min(free_for_log.unwrap_or(u64::MAX));
-        let mut state = self.lock();
-        let (before, level) = (state.level, self.thresholds.next(state.level, free));
-        (state.level, state.free_bytes, state.is_of_log) = (level, free, free < free_for_state);
-        drop(state);
-        if level == Level::Plenty {
-            // A failed growth of the ballast is retried at the next measurement. The level must be reported anyway, or
-            // a member that has room again would refuse writes forever.
-            let _tried_again = self.grow(&mut self.ballast(), free);
-        }
-        Ok((level != before).then_some(level))
+        Ok(room)
     }
 
-    /// Whether this many bytes can be written now. Releases the ballast if necessary.
-    pub fn make_room(&self, bytes: u64) -> io::Result<bool> {
-        if self.disk.free_bytes()? >= bytes {
-            return Ok(true);
+    /// Whether this many bytes can be written now. Releases the ballast if that makes the difference.
+    pub fn make_room(&self, bytes: u64) -> bool {
+        // If the disk does not tell, the write will.
+        let free = || self.disk.free_bytes().unwrap_or(u64::MAX);
+        if free() >= bytes {
+            return true;
         }
-        self.ballast().release(&*self.disk)?;
-        Ok(self.disk.free_bytes()? >= bytes)
+        let ballast = &mut self.devices().ballast;
+        free().saturating_add(ballast.bytes) >= bytes
+            && ballast.release(&*self.disk).is_ok()
+            && free() >= bytes
     }
 
-    /// Grows the ballast towards the room that a checkpoint needs, as long as twice the whole reserve stays free
-    /// besides.
-    fn grow(&self, ballast: &mut Ballast, free: u64) -> io::Result<()> {
-        let missing = self.thresholds.critical_bytes.saturating_sub(ballast.bytes);
-        let room = free.saturating_sub(2 * self.thresholds.low_bytes);
-        if missing == 0 || room < missing {
-            return Ok(());
-        }
-        match ballast.grow(&*self.disk, missing) {
-            // Another program used the room first; the next measurement shows it.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                ballast.release(&*self.disk)
-            }
-            other => other,
-        }
+    /// Releases the ballast if a small file would not fit.
+    pub fn make_room_for_file(&self) -> bool {
+        self.make_room(self.plan().spare_bytes())
     }
 
-    fn ballast(&self) -> MutexGuard<'_, Ballast> {
-        self.ballast.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Releases the ballast if a start may need its room.
+    pub fn make_room_for_start(&self) -> io::Result<()> {
+        let Devices { state, ballast, .. } = &mut *self.devices();
+        let needed = self.plan().ballast_bytes(state.volume.own_bytes);
+        if self.disk.free_bytes()? < needed { ballast.release(&*self.disk) } else { Ok(()) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, WatchState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn devices(&self) -> MutexGuard<'_, Devices> {
+        self.devices.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Devices {
+    fn assess(&mut self, grain: u64, removal: Removal, before: Level) -> io::Result<Room> {
+        let log = self.log.as_mut().map(|log| log.measure(grain)).transpose()?;
+        Ok(Room::assess(grain, self.state.measure(grain)?, log, removal, before))
+    }
+}
+
+/// One folder of the member.
+struct Device {
+    disk: Arc<dyn Disk>,
+    /// At the last count of the member's files.
+    volume: Volume,
+}
+
+impl Device {
+    fn new(disk: Arc<dyn Disk>) -> Self {
+        Self { disk, volume: Volume { free_bytes: u64::MAX, own_bytes: 0 } }
+    }
+
+    /// Counts the member's files only if they may have changed enough to matter, because there may be thousands.
+    fn measure(&mut self, grain: u64) -> io::Result<Volume> {
+        let free_bytes = self.disk.free_bytes()?;
+        let step = if free_bytes < AMPLE_BYTES { grain } else { 256 * grain };
+        if free_bytes.abs_diff(self.volume.free_bytes) >= step {
+            self.volume = Volume { free_bytes, own_bytes: self.disk.used_bytes(Path::new(""))? };
+        }
+        Ok(Volume { free_bytes, ..self.volume })
     }
 }
 
@@ -209,15 +219,25 @@ impl Ballast {
         }
     }
 
-    /// Allocates room instead of extending the file, because a hole occupies none.
+    /// Allocates room instead of extending the file, because a hole occupies none. It needs no sync: a ballast that a
+    /// power cut has shortened grows again.
     fn grow(&mut self, disk: &dyn Disk, bytes: u64) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => Arc::clone(file),
             None => Arc::clone(self.file.insert(disk.open(&self.path, OpenMode::Create)?)),
         };
-        file.reserve(self.bytes, bytes)?;
-        self.bytes += bytes;
-        file.sync_data()
+        match file.reserve(self.bytes, bytes) {
+            Ok(()) => self.bytes += bytes,
+            // Another program may have used the room first.
+            Err(_) => return self.shrink(self.bytes),
+        }
+        Ok(())
+    }
+
+    fn shrink(&mut self, bytes: u64) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| file.set_len(bytes))?;
+        self.bytes = bytes;
+        Ok(())
     }
 
     fn release(&mut self, disk: &dyn Disk) -> io::Result<()> {
@@ -225,10 +245,61 @@ impl Ballast {
             return Ok(());
         }
         self.bytes = 0;
-        // The removal needs no folder sync: if the ballast reappears after a power cut, it is still a valid ballast.
-        disk.remove_file(&self.path)
+        disk.remove_file(&self.path)?;
+        // Some file systems reuse blocks only once their release is durable.
+        disk.sync_dir(self.path.parent().unwrap_or(Path::new("")))
     }
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use crate::fs::SimDisk;
+
+    const GRAIN: u64 = 1024;
+
+    fn watch(disk: &SimDisk) -> SpaceWatch {
+        SpaceWatch::new(GRAIN, Arc::new(disk.clone()), "ballast".into(), None).unwrap()
+    }
+
+    fn used(disk: &SimDisk) -> u64 {
+        disk.used_bytes(Path::new("")).unwrap() / GRAIN
+    }
+
+    #[test]
+    fn the_ballast_goes_only_if_that_helps_and_comes_back() {
+        let disk = SimDisk::new();
+        let watch = watch(&disk);
+        assert_eq!((watch.measure().unwrap().level, used(&disk)), (Level::Plenty, 8));
+        disk.set_free(15 * GRAIN);
+        assert_eq!(watch.measure().unwrap().level, Level::Low);
+        disk.set_free(GRAIN);
+        assert_eq!(watch.measure().unwrap().level, Level::Critical);
+        assert!(watch.make_room(GRAIN) && !watch.make_room(10 * GRAIN) && used(&disk) == 8);
+        assert!(watch.make_room(9 * GRAIN) && used(&disk) == 0);
+        watch.measure().unwrap();
+        assert_eq!(used(&disk), 0, "it would take the room again");
+        disk.set_capacity(None);
+        watch.measure().unwrap();
+        disk.set_free(0);
+        self::watch(&disk).make_room_for_start().unwrap();
+        assert_eq!(disk.free_bytes().unwrap(), 8 * GRAIN, "the next start finds it");
+    }
+
+    #[test]
+    fn a_reserve_goes_only_once_its_tombstones_are_stored() {
+        let disk = SimDisk::new();
+        disk.set_free(1000 * GRAIN);
+        let watch = watch(&disk);
+        let removal = Removal { tombstone_bytes: 1000 * GRAIN, mark_bytes: 0 };
+        watch.begin_checkpoint(Contents { index: Index(5), removal });
+        watch.end_checkpoint();
+        watch.begin_checkpoint(Contents { index: Index(9), removal: Removal::default() });
+        assert_eq!(
+            (watch.measure().unwrap().level, watch.measured().stored),
+            (Level::Low, Index(5))
+        );
+        watch.end_checkpoint();
+        assert_eq!(watch.measure().unwrap().level, Level::Plenty);
+    }
+}

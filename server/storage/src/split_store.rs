@@ -18,7 +18,7 @@ mod outlines;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -33,23 +33,20 @@ pub use self::catalog::Usage;
 pub use self::file::FOLDER;
 use self::file::{Indexed, SYNC_BYTES, ValueFile};
 pub use self::filling::Filling;
+pub use self::merge::Effort;
 use crate::fs::{Disk, OpenMode};
 
 /// An empty file that says that a read has found damage.
 pub(crate) const SUSPECT: &str = "SUSPECT";
 
-/// Bytes of blocks from which a file takes no more. They are sorted in memory. With smaller files, the values of a list
-/// would lie in more places.
-const FILE_BYTES: u64 = 32 << 20;
-
 /// See the module.
 pub struct SplitStore {
     inner: Arc<dyn CheckpointStore>,
     /// The state's directory.
-    disk: RwLock<Arc<dyn Disk>>,
+    disk: Arc<dyn Disk>,
     /// Never held during a call of the device.
     catalog: RwLock<Catalog>,
-    /// Held during a commit, and while a merged file is staged or the directory changes.
+    /// Held during a commit, and while a merged file is staged.
     writer: Mutex<()>,
     next_number: AtomicU64,
     writes_files: AtomicBool,
@@ -77,7 +74,7 @@ impl SplitStore {
             ),
             catalog: RwLock::new(Catalog::new(inner.meta()?, named, present)),
             inner,
-            disk: RwLock::new(disk),
+            disk,
             writer: Mutex::new(()),
             writes_files: AtomicBool::new(false),
             converts: AtomicBool::new(false),
@@ -101,26 +98,9 @@ impl SplitStore {
         self.catalog().usage()
     }
 
-    /// Bytes that the inner store occupies on disk.
-    pub fn inner_bytes(&self) -> Result<u64, StoreError> {
-        self.inner.size_bytes()
-    }
-
-    /// Continues in another directory. `relocate` gets the paths of the files that are in use, and must link them there.
-    /// No commit runs meanwhile, and the caller runs no merge.
-    pub fn move_to<E>(
-        &self,
-        disk: Arc<dyn Disk>,
-        relocate: impl FnOnce(&[PathBuf]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let _writer = self.writer();
-        let paths: Vec<PathBuf> = self.catalog().in_use().map(|it| file::path(it.number)).collect();
-        relocate(&paths)?;
-        *self.disk.write().unwrap_or_else(PoisonError::into_inner) = disk;
-        // They go with the old directory.
-        let unnamed = std::mem::take(&mut self.catalog_mut().unnamed);
-        drop(unnamed);
-        Ok(())
+    /// Whether a block is in a file.
+    pub fn has_in_file(&self, id: BlockId) -> bool {
+        self.catalog().locate(id).is_some()
     }
 
     /// Writes the large blocks of a checkpoint, unless an earlier release may still have to read the directory.
@@ -140,11 +120,7 @@ impl SplitStore {
             return Ok(None);
         }
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        ValueFile::write(&*self.disk(), number, blocks, SYNC_BYTES).map(Some)
-    }
-
-    fn disk(&self) -> Arc<dyn Disk> {
-        Arc::clone(&self.disk.read().unwrap_or_else(PoisonError::into_inner))
+        ValueFile::write(&*self.disk, number, blocks, SYNC_BYTES).map(Some)
     }
 
     fn writer(&self) -> MutexGuard<'_, ()> {
@@ -224,14 +200,14 @@ impl CheckpointStore for SplitStore {
         let fresh = self.write_large(checkpoint)?;
         let (inner, change) = self.catalog().plan(checkpoint, fresh.as_ref())?;
         if active(Mutant::ValueFileDeletedEarly) {
-            change.emptied().for_each(|number| drop(self.disk().remove_file(&file::path(number))));
+            change.emptied().for_each(|number| drop(self.disk.remove_file(&file::path(number))));
         }
         let committed = self.inner.commit(&inner);
         match (&committed, fresh) {
             (Ok(()), _) => self.catalog_mut().apply(change),
             // The next attempt writes it again. After any other error, a durable row may name it.
             (Err(StoreError::NoSpace), Some(fresh)) => {
-                self.disk().remove_file(&file::path(fresh.file.number)).map_err(failed)?;
+                self.disk.remove_file(&file::path(fresh.file.number)).map_err(failed)?;
             }
             (Err(_), _) => {}
         }
@@ -243,7 +219,7 @@ impl CheckpointStore for SplitStore {
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {
-        Ok(self.inner_bytes()? + self.usage().file_bytes)
+        Ok(self.inner.size_bytes()? + self.usage().file_bytes)
     }
 
     fn expect_no_reads(&self) {
@@ -255,7 +231,7 @@ impl CheckpointStore for SplitStore {
     }
 
     fn set_suspect(&self, is_suspect: bool) -> Result<(), StoreError> {
-        let (disk, path) = (self.disk(), Path::new(SUSPECT));
+        let (disk, path) = (&self.disk, Path::new(SUSPECT));
         let changed = if is_suspect {
             disk.open(path, OpenMode::Create).map(drop)
         } else {

@@ -52,6 +52,8 @@ pub enum Fault {
     Swallow,
     /// The store is filled to its quota, and space is freed again.
     NoSpace,
+    /// Volumes of unequal sizes are filled with data, and space is freed again.
+    NoVolume,
     /// One member goes on with `--force-new-cluster`, and the old ones return one after the other.
     ForceInTurn,
     /// The same, and they return together.
@@ -145,7 +147,7 @@ impl Fault {
 
     /// Whether it needs a file system for each member, which only root can mount.
     pub(crate) fn needs_disks(self) -> bool {
-        matches!(self, Self::PowerCut | Self::DiskStall | Self::DiskFull)
+        matches!(self, Self::PowerCut | Self::DiskStall | Self::DiskFull | Self::NoVolume)
     }
 
     /// Whether it changes a clock.

@@ -29,7 +29,7 @@ pub struct Settings {
     /// clock-{jump,drift}, power-cut, file-{flip,cut}, disk-{slow,stall,full}, members, compact, upgrade; a family such
     /// as partition; all of these; or none. The steps of an operator: restart, restart-wrong-list, pause-{majority,all},
     /// replace, replace-by-kvctl, grow, learner-{promote,drop}, url-{update,move}-first,
-    /// join-{wrong-list,as-new,wrong-token,elsewhere}, data-{copy,old,swap,move}, log-{move,damage}, swallow, no-space,
+    /// join-{wrong-list,as-new,wrong-token,elsewhere}, data-{copy,old,swap,move}, log-{move,damage}, swallow, no-space, no-volume,
     /// force-{in-turn,at-once}, restore, restore-unraised; or operator for all steps
     #[arg(long, value_delimiter = ',', default_value = "kill,pause", value_name = "NAMES")]
     faults: Vec<String>,
@@ -226,6 +226,7 @@ impl Orders {
         let has_backups = self.workloads.contains(&Workload::Backup);
         ensure!(!fault.is_disaster() || !has_backups, "the workload backup knows only one history");
         match fault {
+            Fault::NoVolume if !self.is_kvd => bail!("it needs kvd as --server"),
             Fault::ReplaceByKvctl if self.settings.tls => bail!("it does not work with --tls"),
             Fault::ReplaceByKvctl | Fault::Restore | Fault::RestoreUnraised => {
                 ensure!(self.is_kvd, "it needs kvd as --server");

@@ -31,16 +31,21 @@ pub enum Format {
     Third = 3,
     /// Adds compressed values, their dictionaries, and files of large values.
     Fourth = 4,
+    /// Adds shards of blocks. It has no new kind of entry.
+    Fifth = 5,
 }
 
 impl Format {
     /// The newest format that this program reads.
-    pub const NEWEST: Self = Self::Fourth;
+    pub const NEWEST: Self = Self::Fifth;
+
+    /// The oldest format that has every kind of entry.
+    pub const OF_ALL_ENTRIES: Self = Self::Fourth;
 
     /// The format with this number.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
-        [Self::First, Self::Second, Self::Third, Self::Fourth]
+        [Self::First, Self::Second, Self::Third, Self::Fourth, Self::Fifth]
             .into_iter()
             .find(|format| *format as u32 == number)
     }
@@ -77,6 +82,7 @@ impl Format {
             Table::Auth => Self::Second,
             Table::Quota | Table::Writer => Self::Third,
             Table::Dictionary | Table::Retired | Table::ValueFile => Self::Fourth,
+            Table::Shard => Self::Fifth,
         }
     }
 }

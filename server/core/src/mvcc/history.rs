@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 use self::cache::BlockCache;
 use self::dictionaries::{Kept, Known};
 use self::directory::{Directory, Slot};
-pub use self::merge::Sparse;
+pub use self::merge::{BlockUse, Sparse};
 pub use self::run::Run;
 pub use self::scrub::{Converted, Scrubbed};
 use super::block::{Block, Stored, room_for};

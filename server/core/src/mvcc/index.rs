@@ -158,6 +158,7 @@ pub(crate) struct KeyIndex {
     /// The highest revision of any change. A reader at or above it sees every key's newest change.
     newest: Revision,
     live_keys: u64,
+    live_key_bytes: u64,
     bytes: u64,
     hash: u64,
 }
@@ -175,6 +176,11 @@ impl KeyIndex {
     /// Live keys.
     pub(crate) fn live_keys(&self) -> u64 {
         self.live_keys
+    }
+
+    /// Bytes of the live keys, without their values.
+    pub(crate) fn live_key_bytes(&self) -> u64 {
+        self.live_key_bytes
     }
 
     /// Bytes of all records in the index.
@@ -202,12 +208,14 @@ impl KeyIndex {
         self.bytes += version.bytes();
         self.hash = self.hash.wrapping_add(latest.row_hash);
         self.live_keys += u64::from(!version.is_tombstone());
+        self.live_key_bytes += u64::from(!version.is_tombstone()) * key.len() as u64;
         self.newest = self.newest.max(version.main());
         let entry = KeyEntry { newest: version, latest, older: ThinVec::new() };
         let replaced = self.keys.insert(key, entry, |old, new| old.push(new.newest, new.latest));
         if let Some((newest, latest)) = replaced {
             self.hash = self.hash.wrapping_sub(latest.row_hash);
             self.live_keys -= u64::from(!newest.is_tombstone());
+            self.live_key_bytes -= u64::from(!newest.is_tombstone()) * key.len() as u64;
         }
     }
 

@@ -392,7 +392,7 @@ impl Pair {
             }
             Step::Sweep => drop(member.state.compact_step(3).unwrap()),
             Step::Merge => {
-                let sparse = member.state.view().sparse_after(None).unwrap();
+                let sparse = member.state.view().sparse_after(None, &|it| it.is_sparse()).unwrap();
                 sparse.into_iter().for_each(|it| member.state.merge(it).unwrap());
             }
             Step::Scrub => self.converted = member.scrub(),

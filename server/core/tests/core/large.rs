@@ -303,7 +303,9 @@ fn what_compaction_left_in_many_blocks_is_packed_into_few() {
     let before = blocks(&machine).expect("is there");
     let hash = machine.state.view().hash_kv(0, Access::Disk).expect("reads");
     let mut after = None;
-    while let Some(sparse) = machine.state.view().sparse_after(after).expect("reads") {
+    while let Some(sparse) =
+        machine.state.view().sparse_after(after, &|it| it.is_sparse()).expect("reads")
+    {
         after = Some(sparse.last());
         machine.state.merge(sparse).expect("merges");
     }
@@ -311,7 +313,10 @@ fn what_compaction_left_in_many_blocks_is_packed_into_few() {
     machine.checkpoint();
     let packed = blocks(&machine).expect("is there");
     assert!(packed * 5 < before, "{before} blocks became {packed}");
-    assert!(machine.state.view().sparse_after(None).expect("reads").is_none(), "once is enough");
+    assert!(
+        machine.state.view().sparse_after(None, &|it| it.is_sparse()).expect("reads").is_none(),
+        "once is enough"
+    );
     machine.reopen();
     assert_eq!(machine.state.view().hash_kv(0, Access::Disk).expect("reads"), hash);
 }

@@ -6,6 +6,7 @@
 //! slices it does bounded steps of physical compaction and hands checkpoints to the checkpointer.
 
 mod at_once;
+mod checkpoints;
 pub(crate) mod feed;
 #[cfg(any(test, feature = "testing"))]
 mod forge;
@@ -31,6 +32,7 @@ use kvd_core::outcome::{Applied, Fatal, Hold};
 use kvd_core::snapshot::Capture;
 use kvd_core::state::{CompactProgress, State};
 use kvd_core::view::{Converted, Sparse};
+use kvd_storage::space::SpaceWatch;
 use kvd_telemetry::metrics::ApplyMeters;
 use kvd_telemetry::traces::Traces;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -45,9 +47,8 @@ use crate::apply::state_samples::Samples;
 use crate::budget::Budgets;
 use crate::health::disk::Stopwatch;
 use crate::limits::{
-    APPLY_SLICE_ENTRIES, BRIEF_ANSWER_BYTES, CHECKPOINT_BYTES, SPARE_ANSWER_KEYS,
-    UNSEALED_BYTES_MAX, UNSEALED_BYTES_TRICKLE, UNSEALED_BYTES_URGENT,
-    UNSEALED_BYTES_WITHIN_BATCH_MAX,
+    APPLY_SLICE_ENTRIES, BRIEF_ANSWER_BYTES, ENTRY_BYTES_MIN, SPARE_ANSWER_KEYS,
+    UNSEALED_WITHIN_BATCH_MAX,
 };
 use crate::threads::{Threads, Worker, drop_aside, serve_queue};
 
@@ -135,6 +136,8 @@ pub(crate) struct Followers {
     pub(crate) traces: Traces,
     /// Counts the memory of answers.
     pub(crate) budgets: Arc<Budgets>,
+    /// Has the size of checkpoints, and learns of their contents.
+    pub(crate) volume: Arc<SpaceWatch>,
     /// Runs while consensus waits for the applier's thread.
     pub(crate) stopwatch: Stopwatch,
 }
@@ -149,6 +152,7 @@ impl Followers {
             meters: kvd_telemetry::metrics::Meters::default().apply,
             traces: Traces::default(),
             budgets: Budgets::for_tests(),
+            volume: SpaceWatch::for_tests(),
             stopwatch: Stopwatch::default(),
         }
     }
@@ -169,7 +173,7 @@ impl Applier {
         fatal: Box<dyn Fn(Arc<Fatal>) + Send>,
         followers: Followers,
     ) -> Self {
-        let Followers { leases, samples, meters, traces, budgets, stopwatch } = followers;
+        let Followers { leases, samples, meters, traces, budgets, volume, stopwatch } = followers;
         let published = Published::new(state.publish());
         leases.load(&published.view());
         let (queue, work) = mpsc::channel(QUEUE);
@@ -180,6 +184,8 @@ impl Applier {
             threads,
             rhythm,
             checkpointed_at: state.applied().index,
+            entry_bytes: 0,
+            volume,
             state,
             published: published.clone(),
             feed: feed.clone(),
@@ -199,6 +205,7 @@ impl Applier {
             #[cfg(any(test, feature = "testing"))]
             forge: forge.clone(),
         };
+        worker.note_stored();
         let worker = Arc::new(Mutex::new(worker));
         serve_queue(threads, "apply", work, Arc::clone(&worker));
         Self {
@@ -221,6 +228,9 @@ struct ApplyWorker {
     rhythm: Rhythm,
     /// Index at which the last checkpoint was cut.
     checkpointed_at: Index,
+    /// Bytes of the entries since then. They fill the log even if they change nothing.
+    entry_bytes: u64,
+    volume: Arc<SpaceWatch>,
     state: State,
     published: Published,
     feed: Feed,
@@ -300,6 +310,7 @@ impl Worker<Work> for ApplyWorker {
                 self.generation = generation;
                 self.checkpointed_at = self.state.applied().index;
                 self.checkpoint_in_flight = false;
+                self.note_stored();
                 let view = self.state.publish();
                 let revision = view.revision();
                 self.leases.load(&view);
@@ -352,8 +363,8 @@ impl ApplyWorker {
         mut entries: Committed,
         done: oneshot::Sender<Result<(), ApplyError>>,
     ) {
-        let has_room =
-            |state: &State, _: &Entry| state.unsealed_bytes() < UNSEALED_BYTES_WITHIN_BATCH_MAX;
+        let bytes_max = self.quarters(UNSEALED_WITHIN_BATCH_MAX);
+        let has_room = |state: &State, _: &Entry| state.unsealed_bytes() < bytes_max;
         let result = self.apply_while(&mut entries, has_room).map_err(|error| self.end(error));
         self.pins.set_compacting(self.state.is_compacting());
         if !self.void && self.is_checkpoint_due() {
@@ -410,7 +421,7 @@ impl ApplyWorker {
     fn apply_while(
         &mut self,
         entries: &mut Committed,
-        may: fn(&State, &Entry) -> bool,
+        may: impl Fn(&State, &Entry) -> bool,
     ) -> Result<(), Fatal> {
         assert!(self.held.is_none(), "entries overtake a batch that waits for a checkpoint");
         let mut answers = Vec::new();
@@ -430,6 +441,8 @@ impl ApplyWorker {
                 let mut applied = self.apply_one(&entry, reply.as_ref())?;
                 self.meters.applied(entry.proposal.as_ref(), &applied, begun.elapsed());
                 self.samples.note(&self.state);
+                let bytes = entry.proposal.as_ref().map_or(0, |it| it.len() as u64);
+                self.entry_bytes += bytes.max(ENTRY_BYTES_MIN);
                 let events = std::mem::take(&mut applied.events);
                 match &mut revisions {
                     Some(revisions) if !events.is_empty() => revisions.push(events),
@@ -489,44 +502,6 @@ impl ApplyWorker {
     /// For assertions only, because it takes a lock. They leave the mutant to the simulator.
     fn is_visible(&self, index: Index) -> bool {
         self.published.applied() >= index || active(Mutant::EventBeforeApply)
-    }
-
-    /// Whether more entries must wait for the checkpoint in flight.
-    fn is_ahead_of_disk(&self) -> bool {
-        self.checkpoint_in_flight && self.state.unsealed_bytes() >= UNSEALED_BYTES_MAX
-    }
-
-    /// As changes pile up behind the checkpoint in flight, first ends its pauses, and then holds this member's clients back.
-    fn heed_backlog(&self) {
-        let backlog = if self.checkpoint_in_flight { self.state.unsealed_bytes() } else { 0 };
-        if backlog >= UNSEALED_BYTES_URGENT {
-            self.state.hurry_checkpoint();
-        }
-        self.budgets.unsealed.set_narrow(backlog >= UNSEALED_BYTES_TRICKLE);
-    }
-
-    fn is_checkpoint_due(&self) -> bool {
-        let (applied, (_, members)) = (self.state.applied().index, self.state.membership());
-        self.state.unsealed_bytes() >= CHECKPOINT_BYTES
-            || self.rhythm.is_due(self.checkpointed_at, applied, members)
-    }
-
-    fn checkpoint(&mut self) -> Option<Meta> {
-        if self.checkpoint_in_flight {
-            return None;
-        }
-        assert!(!self.void, "a state that failed is checkpointed");
-        let mut checkpoint = self.state.checkpoint();
-        assert!(checkpoint.meta.applied.index >= self.checkpointed_at, "a checkpoint goes back");
-        if active(Mutant::ApplyTwice) {
-            checkpoint.meta.applied.index.0 = checkpoint.meta.applied.index.0.saturating_sub(1);
-        }
-        self.checkpointed_at = checkpoint.meta.applied.index;
-        let meta = checkpoint.meta.clone();
-        self.checkpoint_in_flight = true;
-        (self.send_checkpoint)(self.generation, checkpoint);
-        self.heed_backlog();
-        Some(meta)
     }
 }
 

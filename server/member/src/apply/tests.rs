@@ -16,6 +16,7 @@ use kvd_core::state::Options;
 
 use super::*;
 use crate::limits::STATE_SAMPLES_KEPT;
+use crate::limits::{UNSEALED_MAX, UNSEALED_TRICKLE, UNSEALED_URGENT};
 
 struct Scene {
     applier: Applier,
@@ -185,11 +186,11 @@ fn large_entry(index: u64) -> (Entry, Option<Reply>) {
 #[tokio::test]
 async fn a_slow_checkpoint_is_hurried_before_writes_must_wait_for_it() {
     let scene = scene(u64::MAX);
-    for megabytes in 1..UNSEALED_BYTES_MAX >> 20 {
+    for megabytes in 1..quarters(UNSEALED_MAX) >> 20 {
         scene.applier.apply(vec![large_entry(megabytes)]).await.unwrap();
-        let is_urgent = megabytes << 20 >= UNSEALED_BYTES_URGENT;
+        let is_urgent = megabytes << 20 >= quarters(UNSEALED_URGENT);
         assert_eq!(scene.store.hurried(), is_urgent.then_some(1), "{megabytes} MiB");
-        let is_overdue = megabytes << 20 >= UNSEALED_BYTES_TRICKLE;
+        let is_overdue = megabytes << 20 >= quarters(UNSEALED_TRICKLE);
         assert_eq!(scene.budgets.unsealed.is_narrow(), is_overdue, "{megabytes} MiB");
     }
     assert_eq!(scene.store.hurried(), Some(1));
@@ -198,7 +199,11 @@ async fn a_slow_checkpoint_is_hurried_before_writes_must_wait_for_it() {
 #[tokio::test]
 async fn a_checkpoint_after_a_large_batch_is_hurried_from_its_start() {
     let scene = scene(u64::MAX);
-    let batch = (1..=UNSEALED_BYTES_URGENT >> 20).map(large_entry);
+    let batch = (1..=quarters(UNSEALED_URGENT) >> 20).map(large_entry);
     scene.applier.apply(batch.collect()).await.unwrap();
     assert_eq!(scene.store.hurried(), Some(1));
+}
+
+fn quarters(quarters: u64) -> u64 {
+    kvd_storage::space::CHECKPOINT_BYTES_MAX / 4 * quarters
 }

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use kvd_proto::peer::{HealthReport, Space};
 use kvd_storage::log::Activity;
-use kvd_storage::space::Level;
-use tokio::sync::watch;
+use kvd_storage::space::{Level, SpaceWatch};
 use tokio::time::Instant;
 
 use crate::limits::{SYNC_SAMPLE_BYTES_MAX, SYNC_SAMPLES};
@@ -64,7 +63,7 @@ pub(crate) struct DiskWatch {
     pub(crate) applying: Stopwatch,
     past: Mutex<Past>,
     is_log_starved: AtomicBool,
-    space: watch::Receiver<Level>,
+    pub(crate) volume: Arc<SpaceWatch>,
     pub(super) timing: Timing,
     presence: Presence,
 }
@@ -80,7 +79,7 @@ struct Past {
 }
 
 impl DiskWatch {
-    pub(super) fn new(space: watch::Receiver<Level>, timing: Timing, presence: Presence) -> Self {
+    pub(super) fn new(volume: Arc<SpaceWatch>, timing: Timing, presence: Presence) -> Self {
         let (log, state_probe, checkpoint, applying, past, is_log_starved) = Default::default();
         Self {
             log,
@@ -89,7 +88,7 @@ impl DiskWatch {
             applying,
             past,
             is_log_starved,
-            space,
+            volume,
             timing,
             presence,
         }
@@ -167,7 +166,7 @@ impl DiskWatch {
     /// See [`DiskHealth::space`].
     pub(crate) fn space(&self) -> Level {
         let is_starved = self.is_log_starved.load(Ordering::Relaxed);
-        if is_starved { Level::Critical } else { *self.space.borrow() }
+        if is_starved { Level::Critical } else { self.volume.room().level }
     }
 
     fn past(&self) -> MutexGuard<'_, Past> {
@@ -217,7 +216,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn disk() -> DiskWatch {
-        DiskWatch::new(watch::channel(Level::Plenty).1, Timing::new(100, 1000), Presence::new())
+        DiskWatch::new(SpaceWatch::for_tests(), Timing::new(100, 1000), Presence::new())
     }
 
     async fn write(disk: &DiskWatch, bytes: u64, takes: Duration) {

@@ -15,7 +15,6 @@ use tokio::sync::oneshot;
 use super::error::{Loss, StartError};
 use crate::config::World;
 use crate::health::Health;
-use crate::limits::SMALL_FILE_BYTES;
 use crate::raft;
 use crate::threads::log_lane::{self, Random};
 use crate::threads::{Threads, probe};
@@ -23,7 +22,8 @@ use crate::threads::{Threads, probe};
 /// Opens the log, and starts its writer. A log counts as damaged only if two reads say so, because a
 /// bit may also flip on its way from the device.
 pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Loss>, StartError> {
-    let read = || log_lane::open(&world.disk, &world.wal, world.segment_bytes, &world.random);
+    let grain = world.volume.plan().grain_bytes();
+    let read = || log_lane::open(&world.disk, &world.wal, grain, &world.random);
     let (log, flusher) =
         match read().or_else(|error| if error.is_damage() { read() } else { Err(error) }) {
             Err(error) if error.is_damage() => return Ok(Err(Loss::Damaged(error.to_string()))),
@@ -31,10 +31,11 @@ pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Los
         };
     let meters = world.meters.log.clone();
     log.on_frame(Box::new(move |times| meters.frame(times)));
-    let room = Arc::clone(&world.room);
-    let segment_bytes = world.segment_bytes;
+    let volume = Arc::clone(&world.volume);
     // The file system needs more room than the bytes themselves.
-    log.on_full(Box::new(move |bytes| room(bytes.max(segment_bytes))));
+    log.on_full(Box::new(move |bytes| volume.make_room(bytes + volume.plan().spare_bytes())));
+    let volume = Arc::clone(&world.volume);
+    log.size_segments(Box::new(move |log_bytes| volume.plan().segment_bytes(log_bytes)));
     let delay = Arc::clone(&world.sync_delay);
     log_lane::start(world.threads, &log, flusher, delay, health, world.fatal.clone())
         .map_err(StartError::Thread)?;
@@ -49,24 +50,23 @@ pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Los
 /// over for as long as it can read them. A checkpoint waits for the log, so this covers its rows too.
 pub(super) fn keep_format(world: &World, log: &RaftLog, state: &State) -> Result<(), StartError> {
     let stores = Arc::clone(&world.stores);
-    if stores.format() == Format::NEWEST {
+    if stores.format() >= Format::OF_ALL_ENTRIES {
         return Ok(());
     }
     // Release 0.1.0 stored users under the first format.
     let in_log = raft::newest_format(log, state.applied().index).map_err(StartError::Entry)?;
     stores.require(in_log.max(state.view().format()))?;
 
-    let room = Arc::clone(&world.room);
+    let volume = Arc::clone(&world.volume);
     let stored = AtomicU32::new(stores.format() as u32);
     log.before_entry(Box::new(move |entry| {
         let has = stored.load(Ordering::Relaxed);
-        if has == Format::NEWEST as u32 {
+        if has >= Format::OF_ALL_ENTRIES as u32 {
             return Ok(());
         }
         let needed = raft::format(entry);
         if needed as u32 > has {
-            // On a full disk, this releases the reserve.
-            room(SMALL_FILE_BYTES);
+            volume.make_room_for_file();
             stores.require(needed).map_err(io::Error::other)?;
             stored.store(needed as u32, Ordering::Relaxed);
         }

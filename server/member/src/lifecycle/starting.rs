@@ -25,7 +25,6 @@ use crate::config::{MemberConfig, World};
 use crate::fatal::Restart;
 use crate::fence::Fence;
 use crate::health::Health;
-use crate::limits::SMALL_FILE_BYTES;
 use crate::node::{Node, Parts};
 use crate::peer::identity::Identity;
 use crate::peer::pool::Peers;
@@ -77,7 +76,8 @@ pub fn open(
     let own = Identity { cluster_id: ids.cluster_id, member_id: ids.member_id, incarnation };
     let peers =
         Peers::new(own, config.peer_urls.clone(), world.dialer.clone(), world.meters.peers.clone());
-    let health = Health::new(world.space.clone(), config.limits.timing(), peers.presence().clone());
+    let health =
+        Health::new(Arc::clone(&world.volume), config.limits.timing(), peers.presence().clone());
     let log = match facts.unopened.take() {
         None => log::open(&world, &health)?,
         Some(loss) => Err(loss),
@@ -311,10 +311,10 @@ impl Starting {
     async fn mark(&mut self, marker: Marker) -> Result<(), StartError> {
         let status = self.status.borrow().clone();
         self.facts.markers = loop {
-            let (files, room) = (self.world.markers.clone(), Arc::clone(&self.world.room));
+            let (files, volume) = (self.world.markers.clone(), Arc::clone(&self.world.volume));
             let marker = marker.clone();
             let write = move || {
-                room(SMALL_FILE_BYTES);
+                volume.make_room_for_file();
                 files.write(&marker).and_then(|()| files.read())
             };
             match self.blocking(write).await? {

@@ -36,6 +36,7 @@ use crate::quorum::reads::ReadRounds;
 use crate::raft::{self, Checkpoints, ConsensusError, Installer, Raft, SnapshotSender};
 use crate::refusals::Refusals;
 use crate::request::Requests;
+use crate::space::Space;
 use crate::tasks::{Queues, Tasks, Upkeep};
 use crate::threads::ReaderPool;
 use crate::threads::checkpoint_lane::CheckpointLane;
@@ -97,12 +98,12 @@ impl<'a> Parts<'a> {
         let (durable, became_durable) = mpsc::channel(DURABLE_QUEUE);
         let log = self.log.clone();
         let durable_log = Arc::new(move || log.durable());
-        let (room, delay) = (Arc::clone(&world.room), Arc::clone(&world.checkpoint_delay));
+        let (volume, delay) = (Arc::clone(&world.volume), Arc::clone(&world.checkpoint_delay));
         let lane = CheckpointLane::new(
             world.threads,
             delay,
             durable_log,
-            room,
+            volume,
             durable,
             world.fatal.clone(),
         );
@@ -172,6 +173,7 @@ impl<'a> Parts<'a> {
             meters: world.meters.apply.clone(),
             traces: world.traces.clone(),
             budgets: Arc::clone(&budgets),
+            volume: Arc::clone(&world.volume),
             stopwatch: self.health.disk_watch().applying.clone(),
         };
         let send = Box::new(move |generation, checkpoint| lane.send(generation, checkpoint));
@@ -194,7 +196,7 @@ impl<'a> Parts<'a> {
             applier: applying.applier.clone(),
             checkpoints: applying.checkpoints.clone(),
             installer,
-            free_bytes: Arc::clone(&self.world.free_bytes),
+            volume: Arc::clone(&self.world.volume),
             snapshot_sender: self.sender.clone(),
             peers: self.peers.clone(),
             readers: self.readers.clone(),
@@ -223,7 +225,11 @@ impl<'a> Parts<'a> {
         });
         let peers = self.peers.clone();
         let unlogged = Arc::new(Unlogged::new(raft.clone(), peers.clone()));
-        let cluster = Cluster { raft, peers, published: published.clone(), handovers, unlogged };
+        let (volume, log) = (Arc::clone(&world.volume), self.log.clone());
+        let space =
+            Arc::new(Space::new(volume, log, raft.clone(), peers.clone(), published.clone()));
+        let cluster =
+            Cluster { raft, peers, published: published.clone(), handovers, unlogged, space };
         let refusals = Refusals::default();
         let (forwarder, proposals) =
             Forwarder::new(cluster.clone(), &config.limits, refusals.clone());

@@ -1,6 +1,7 @@
 //! The status of a member, for the Status call, metrics and health probes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::{ClusterId, Index, MemberId, Revision, Term};
 use kvd_core::sessions::RequestCounts;
+use kvd_storage::fs::Disk;
 use kvd_storage::space::Level;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
@@ -63,13 +65,15 @@ pub struct Status {
     pub revision: Revision,
     /// This member does not vote.
     pub is_learner: bool,
-    /// Bytes that the state occupies on disk.
+    /// Bytes of the data directory's files on disk.
+    pub disk_used_bytes: u64,
+    /// The bytes in use, and those that a defragmentation would free.
     pub db_size: u64,
     /// Bytes of live and uncompacted records.
     pub db_size_in_use: u64,
     /// More than four fifths of the quota are used.
     pub is_quota_nearly_used: bool,
-    /// The disk has so little room that this member refuses writes that add data.
+    /// This member, or a quorum, has no room for writes that add data.
     pub is_disk_nearly_full: bool,
     /// Configured quota: 0 means the default, negative means none.
     pub quota_bytes: i64,
@@ -120,8 +124,9 @@ pub(super) struct Monitor {
     checkpoints: Checkpoints,
     snapshots: SnapshotSender,
     stores: Arc<dyn Stores>,
-    /// Bytes of the live store at the last measurement.
-    store_bytes: Arc<AtomicU64>,
+    disk: Arc<dyn Disk>,
+    /// Bytes of the live store and of the data directory at the last measurement.
+    bytes: Arc<[AtomicU64; 2]>,
     /// Has a thread of its own, because clients take a member for dead if its status waits behind their reads.
     measurer: ReaderPool,
     quota: Quota,
@@ -143,7 +148,8 @@ impl Monitor {
             checkpoints: handles.checkpoints.clone(),
             snapshots: handles.snapshots.clone(),
             stores: Arc::clone(&handles.world.stores),
-            store_bytes: Arc::default(),
+            disk: Arc::clone(&handles.world.disk),
+            bytes: Arc::default(),
             measurer: ReaderPool::of(handles.world.threads, "status", 1, 0),
             quota: Quota::new(handles),
             proposer: Arc::clone(&handles.proposer),
@@ -155,9 +161,12 @@ impl Monitor {
 
     /// Measures the live store. Listing its files blocks on a stalled disk.
     pub(super) async fn measure(&self) {
-        let (stores, bytes) = (Arc::clone(&self.stores), Arc::clone(&self.store_bytes));
-        let measure =
-            move || bytes.store(stores.live().size_bytes().unwrap_or(0), Ordering::Relaxed);
+        let (stores, disk, bytes) =
+            (Arc::clone(&self.stores), Arc::clone(&self.disk), Arc::clone(&self.bytes));
+        let measure = move || {
+            bytes[0].store(stores.live().size_bytes().unwrap_or(0), Ordering::Relaxed);
+            bytes[1].store(disk.used_bytes(Path::new("member")).unwrap_or(0), Ordering::Relaxed);
+        };
         let _as_before = tokio::time::timeout(STALL_MIN, self.measurer.run(measure)).await;
     }
 
@@ -167,7 +176,7 @@ impl Monitor {
     }
 
     pub(super) fn is_disk_nearly_full(&self) -> bool {
-        self.quota.disk() < Level::Plenty
+        self.cluster.space.volume.room().level < Level::Plenty || self.cluster.space.is_full()
     }
 
     pub(super) fn status(&self) -> Status {
@@ -181,6 +190,9 @@ impl Monitor {
             true => self.availability.fence().is_raised(),
             false => self.odd_members.borrow().contains(id),
         };
+        let [store_bytes, disk_used_bytes] =
+            self.bytes.each_ref().map(|it| it.load(Ordering::Relaxed));
+        let needed = view.stored_bytes() + self.cluster.space.store().overhead_bytes;
         Status {
             header: self.header(),
             topology: self.topology,
@@ -192,9 +204,10 @@ impl Monitor {
             checkpoint: self.checkpoints.last().map_or(Index(0), |meta| meta.applied.index),
             revision: view.revision(),
             is_learner: !votes && !awaits_vote,
-            // Tools divide by these, so neither is ever zero. The allocated bytes include those in use.
-            db_size: self.store_bytes.load(Ordering::Relaxed).max(view.in_use_bytes()).max(1),
+            // Tools divide by these, so neither is ever zero.
+            db_size: self.quota.total_bytes(&view, store_bytes.saturating_sub(needed)).max(1),
             db_size_in_use: view.in_use_bytes().max(1),
+            disk_used_bytes,
             quota_bytes: self.quota_bytes,
             is_quota_nearly_used: self.quota.is_used(&view, QUOTA_WARNING_PERCENT),
             is_disk_nearly_full: self.is_disk_nearly_full(),

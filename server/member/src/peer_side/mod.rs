@@ -17,7 +17,7 @@ use kvd_core::tables::{Member, Members};
 use kvd_proto::members::ProgressReply;
 use kvd_proto::peer;
 use kvd_storage::log::RaftLog;
-use kvd_storage::space::Level;
+use kvd_storage::space::{Level, Measured, owed};
 use kvd_telemetry::metrics::{PeerMeters, Traffic};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
@@ -465,7 +465,12 @@ impl PeerSide {
     /// would pile up here, each time on a new connection.
     fn check_disk(&self) -> Result<(), Status> {
         let disk = self.parts.health.disk_watch();
-        if disk.space() == Level::Critical {
+        // Entries may arrive faster than the free space is measured.
+        let Measured { room, stored } = disk.volume.measured();
+        let later = |log: &RaftLog| owed(log.bytes_after(stored), room.plan.slack_bytes());
+        let is_used_up = self.parts.log.as_ref().map_or(0, later) > room.entry_bytes();
+        if disk.space() == Level::Critical || is_used_up {
+            disk.volume.note_shortage();
             return Err(Status::unavailable("this member's device is full"));
         }
         self.check_stall(disk.log_stalled())

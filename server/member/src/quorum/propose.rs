@@ -16,10 +16,9 @@ use kvd_core::view::View;
 use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Reply;
 use kvd_proto::peer::{Load, NotAppended, Outcome, ProposeReply, ProposeRequest};
-use kvd_storage::space::Level;
 use kvd_telemetry::traces::Traces;
 use prost::Message as _;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
@@ -41,8 +40,6 @@ pub(crate) struct Proposer {
     request_bytes_max: usize,
     /// How long a request may take.
     timeout: Duration,
-    /// How much free space this member's disk has.
-    space: watch::Receiver<Level>,
     /// Limits the bytes of proposals in flight.
     in_flight: Semaphore,
     pending: AtomicU64,
@@ -78,7 +75,6 @@ impl Proposer {
             forwarder,
             request_bytes_max: limits.request_bytes_max,
             timeout: limits.request_timeout(),
-            space: world.space.clone(),
             in_flight: Semaphore::new(PROPOSAL_BYTES_IN_FLIGHT_MAX),
             pending: AtomicU64::new(0),
             failed: AtomicU64::new(0),
@@ -163,7 +159,7 @@ impl Proposer {
     /// with a byte of its own.
     pub(crate) async fn serve(&self, mut request: ProposeRequest) -> Result<ProposeReply, Status> {
         let (load, begun) = (request.load.take(), Instant::now());
-        let is_full = *self.space.borrow() <= Level::Low;
+        let is_full = self.cluster.space.is_full();
         let is_leaving = is_full && self.cluster.handovers.is_leaving();
         let _steps = self.traces.steps("propose", &request.proposals);
         let Some(forwarded) = self.cluster.raft.arrivals().accept(request) else {

@@ -79,7 +79,7 @@ impl ConsensusError {
 pub(crate) struct Parts {
     pub(crate) own: MemberId,
     pub(crate) log: kvd_storage::log::RaftLog,
-    pub(crate) free_bytes: crate::config::FreeBytes,
+    pub(crate) volume: Arc<kvd_storage::space::SpaceWatch>,
     pub(crate) applier: Applier,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) installer: Installer,
@@ -123,7 +123,7 @@ impl Raft {
     /// Recovers from log and checkpoint. Nothing runs before [`Raft::run`].
     pub(crate) async fn build(parts: Parts) -> Result<Self, ConsensusError> {
         let config = openraft_config(parts.peers.timing()).map_err(ConsensusError::new)?;
-        let purging = Purging::new(parts.log.clone(), parts.free_bytes);
+        let purging = Purging::new(parts.log.clone(), parts.volume);
         let calls = Arc::new(Calls::default());
         let network = NetworkFactory {
             peers: parts.peers.clone(),

@@ -13,6 +13,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use kvd_core::ids::{LogId, MemberId};
 use kvd_proto::peer::{AppendReply, AppendRequest};
 use kvd_storage::log::RaftLog;
+use kvd_storage::space::SpaceWatch;
 use kvd_telemetry::metrics::Traffic;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -27,8 +28,6 @@ use super::server::may_be_elected;
 use super::snapshot::{self, SnapshotData};
 use super::types::{PeerNode, RaftLogId, RaftVote, TypeConfig};
 use super::wire;
-use crate::config::FreeBytes;
-use crate::limits::{LOG_SLACK_BYTES, log_bytes_max};
 use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane, Peers};
 
@@ -51,14 +50,14 @@ pub(crate) struct NetworkFactory {
 #[derive(Clone)]
 pub(crate) struct Purging {
     log: RaftLog,
-    free_bytes: FreeBytes,
+    volume: Arc<SpaceWatch>,
     /// The end of the part to purge, in openraft's indexes, exclusive.
     upto: Arc<AtomicU64>,
 }
 
 impl Purging {
-    pub(crate) fn new(log: RaftLog, free_bytes: FreeBytes) -> Self {
-        Self { log, free_bytes, upto: Arc::default() }
+    pub(crate) fn new(log: RaftLog, volume: Arc<SpaceWatch>) -> Self {
+        Self { log, volume, upto: Arc::default() }
     }
 
     /// The log.
@@ -74,8 +73,12 @@ impl Purging {
     /// Whether a follower that has this many entries keeps the log from being purged although it exceeds its size
     /// limit.
     fn is_held_up(&self, entries: u64) -> bool {
-        let is_too_large =
-            |bytes| bytes > log_bytes_max(bytes, (self.free_bytes)()) + LOG_SLACK_BYTES;
+        let is_too_large = |bytes| {
+            let room = self.volume.room();
+            // The log is purged in steps.
+            let steps = 2 * (room.plan.slack_bytes() + room.plan.segment_bytes(bytes));
+            bytes > room.log_bytes_max(bytes) + steps
+        };
         entries < self.upto.load(Ordering::Relaxed) && is_too_large(self.log.bytes())
     }
 }

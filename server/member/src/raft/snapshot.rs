@@ -156,17 +156,18 @@ impl Installer {
         let create = move || Building::new(&*stores, own, offer, alone);
         let mut building = self.readers.run(create).await.ok_or(SnapshotError::Stopping)??;
         while let Some(chunk) = futures_util::StreamExt::next(&mut chunks).await {
-            let chunk = chunk?;
             let take = move || {
-                let taken = building.take(chunk);
-                (building, taken)
+                let taken = chunk.map_err(Into::into).and_then(|chunk| building.take(chunk));
+                let Err(error) = taken else { return Ok(building) };
+                // A part of a state must not keep the disk full until the next attempt.
+                building.new.give_up();
+                Err(error)
             };
-            let (back, taken) = self.readers.run(take).await.ok_or(SnapshotError::Stopping)?;
-            building = back;
-            if let Err(error) = taken {
-                self.wants_all.store(true, Ordering::Relaxed);
-                return Err(error);
-            }
+            let taken = self.readers.run(take).await.ok_or(SnapshotError::Stopping)?;
+            building = taken.inspect_err(|error| {
+                self.wants_all
+                    .fetch_or(!matches!(error, SnapshotError::Call(_)), Ordering::Relaxed);
+            })?;
         }
         let options = self.state_options;
         let finish = move || building.finish(options);

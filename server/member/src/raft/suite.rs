@@ -33,7 +33,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
 
         let (durable, mut became_durable) = mpsc::channel(4);
         let fatal = FatalSignal::new();
-        let room = Arc::new(|_bytes| true);
+        let room = kvd_storage::space::SpaceWatch::for_tests();
         // The suite applies entries that it never appended.
         let everything = LogId { term: Term(u64::MAX), index: Index(u64::MAX), ..LogId::default() };
         let durable_log = Arc::new(move || Some(everything));

@@ -7,7 +7,7 @@ use kvd_core::checkpoint::Meta;
 use kvd_core::snapshot::Capture;
 use kvd_etcd_files::Plan;
 use kvd_net::shutdown::Shutdown;
-use kvd_storage::space::Level;
+use kvd_storage::space::{Level, SpaceWatch};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -46,18 +46,12 @@ pub enum ReclaimError {
     /// Only one new store is built at a time, and a snapshot goes first.
     #[error("a snapshot is being received")]
     Snapshot,
-    /// A copy of the store would not fit.
-    #[error("the disk has no room for a copy")]
+    /// The live records of a part with garbage would not fit beside it.
+    #[error("the disk has no room to move live data: delete more keys, and compact")]
     NoSpace,
-    /// The copy came near the log's reserve.
-    #[error("the disk runs low on space")]
-    LowSpace,
     /// The copy did not catch up with the store.
     #[error("the disk has no room, or clients write too much")]
     Unfinished,
-    /// A file of values is gone, or the file system has no hard links.
-    #[error("cannot create a hard link to a file of values: {0}")]
-    Unlinked(Arc<std::io::Error>),
     /// The store cannot be read or written, so the member stops.
     #[error(transparent)]
     Fatal(Arc<dyn std::error::Error + Send + Sync>),
@@ -76,6 +70,7 @@ pub struct Maintenance {
     checkpoints: Checkpoints,
     backups: Queue,
     quota: Quota,
+    volume: Arc<SpaceWatch>,
     shutdown: Shutdown,
     defragments: mpsc::Sender<Defragment>,
 }
@@ -96,6 +91,7 @@ impl Maintenance {
             checkpoints: handles.checkpoints.clone(),
             backups: Queue::new(),
             quota: Quota::new(handles),
+            volume: Arc::clone(&handles.world.volume),
             shutdown: handles.world.shutdown.clone(),
             defragments,
         }
@@ -144,8 +140,9 @@ impl Maintenance {
         queue: Option<Queue>,
     ) -> (Sending, mpsc::Receiver<Part>) {
         let (applier, quota) = (self.applier.clone(), self.quota.clone());
+        let volume = Arc::clone(&self.volume);
         Sending::new(self.state_reader.clone(), limit, move || {
-            let is_nearly_full = quota.disk() < Level::Plenty
+            let is_nearly_full = volume.room().level < Level::Plenty
                 || quota.is_used(&applier.published().view(), QUOTA_WARNING_PERCENT);
             Harm {
                 has_waiters: queue.as_ref().is_some_and(Queue::has_waiters),

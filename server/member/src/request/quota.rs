@@ -1,24 +1,19 @@
-//! The two limits on a growing store: the quota, and the free space of this member's disk.
-//!
 //! The quota limits the live data in the state, not the space that the store takes on disk. Live data is the same on
-//! all members, and space that compaction freed counts as free at once. The store itself never shrinks, so an alarm
-//! that depended on its size would never end.
+//! all members, and space that compaction freed counts as free at once.
 
 use kvd_core::view::View;
-use kvd_storage::space::Level;
-use tokio::sync::watch;
 
 use crate::handles::Handles;
+use crate::limits::QUOTA_WARNING_PERCENT;
 
 /// The quota in bytes if the flag is 0; etcd's default.
 const QUOTA_DEFAULT: i64 = 2 << 30;
 
-/// Tells how close the store is to its limits.
+/// Tells how close the store is to its quota.
 #[derive(Clone)]
 pub(crate) struct Quota {
     /// `None` for no limit.
     bytes: Option<u64>,
-    space: watch::Receiver<Level>,
 }
 
 impl Quota {
@@ -27,7 +22,7 @@ impl Quota {
             0 => QUOTA_DEFAULT,
             configured => configured,
         };
-        Self { bytes: u64::try_from(bytes).ok(), space: handles.world.space.clone() }
+        Self { bytes: u64::try_from(bytes).ok() }
     }
 
     pub(crate) fn bytes(&self) -> Option<u64> {
@@ -44,8 +39,11 @@ impl Quota {
         self.bytes.is_none_or(|quota| view.in_use_bytes().saturating_add(more_bytes) < quota)
     }
 
-    /// How much free space the disk has.
-    pub(crate) fn disk(&self) -> Level {
-        *self.space.borrow()
+    /// The store's size for etcd's tools, which take a size near the quota for a sign that writes will stop, and the
+    /// difference from the size in use for what a defragmentation would free. Garbage stops no write here, so it counts
+    /// only up to the level of the first warning.
+    pub(crate) fn total_bytes(&self, view: &View, garbage_bytes: u64) -> u64 {
+        let warning = self.bytes.map_or(u64::MAX, |quota| quota / 100 * QUOTA_WARNING_PERCENT);
+        (view.in_use_bytes() + garbage_bytes).min(warning).max(view.in_use_bytes())
     }
 }

@@ -14,7 +14,6 @@ use kvd_core::outcome::{Applied, Hold, Rejection};
 use kvd_core::quota;
 use kvd_core::range::KeyRange;
 use kvd_core::view::View;
-use kvd_storage::space::Level;
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
 use tokio::time::{Instant, timeout};
@@ -35,6 +34,7 @@ use crate::limits::{
 use crate::migration::changes_hold;
 use crate::quorum::propose::Proposer;
 use crate::refusals::{Refusals, Refused};
+use crate::space::Admitted;
 use crate::{Caller, audit};
 
 /// Serves writes.
@@ -58,13 +58,14 @@ pub struct AdmittedWrite<'a> {
     writer: &'a Writer,
     caller: &'a Caller,
     command: Command,
+    room: Option<Admitted<'a>>,
 }
 
 impl AdmittedWrite<'_> {
     /// Proposes the command, and answers once it is visible on this member. If a request with the same id was applied
     /// before, it is not applied again: the caller gets the original answer. Keep the share until the answer is sent.
     pub fn write(self) -> impl Future<Output = Result<(Applied, Share), RequestError>> {
-        self.writer.write(self.caller, self.command)
+        self.writer.write(self.caller, self.command, self.room)
     }
 }
 
@@ -96,8 +97,18 @@ impl Writer {
         cost_bytes: u64,
         command: Result<Command, Rejection>,
     ) -> Result<AdmittedWrite<'a>, RequestError> {
-        self.check_space(caller, cost_bytes, command.as_ref().ok()).await?;
-        Ok(AdmittedWrite { writer: self, caller, command: command? })
+        let mut room = None;
+        if cost_bytes > 0 {
+            room = Some(
+                self.cluster
+                    .space
+                    .admit(cost_bytes, self.timeout)
+                    .await
+                    .ok_or(Rejection::NoSpace)?,
+            );
+            self.check_quota(caller, cost_bytes, command.as_ref().ok()).await?;
+        }
+        Ok(AdmittedWrite { writer: self, caller, command: command?, room })
     }
 
     /// The quotas of prefixes and users as this member has applied them, with the writes that they have refused here.
@@ -107,7 +118,7 @@ impl Writer {
 
     /// Writes a command of the member itself, which no quota limits.
     pub(crate) async fn write_own(&self, command: Command) -> Result<(), RequestError> {
-        self.write(&Caller::OWN, command).await.map(drop)
+        self.write(&Caller::OWN, command, None).await.map(drop)
     }
 
     /// Admits no more writes, and waits for those of other members.
@@ -115,25 +126,12 @@ impl Writer {
         self.proposer.finish().await;
     }
 
-    async fn check_space(
+    async fn check_quota(
         &self,
         caller: &Caller,
         cost_bytes: u64,
         command: Option<&Command>,
     ) -> Result<(), RequestError> {
-        if cost_bytes == 0 {
-            return Ok(());
-        }
-        let is_disk_full = match self.quota.disk() {
-            Level::Plenty => false,
-            // A follower still forwards the command to the leader, which judges by its own disk.
-            Level::Low => self.cluster.leads(),
-            // This member takes no entries, so it could not wait for the answer.
-            Level::Critical => true,
-        };
-        if is_disk_full {
-            return Err(Rejection::NoSpace.into());
-        }
         let view = self.cluster.view();
         if self.quota.allows(&view, cost_bytes) {
             return Ok(());
@@ -166,6 +164,7 @@ impl Writer {
         &self,
         caller: &Caller,
         command: Command,
+        _room: Option<Admitted<'_>>,
     ) -> Result<(Applied, Share), RequestError> {
         self.availability.check(caller)?;
         self.availability.belongs().await?;

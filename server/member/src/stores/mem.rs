@@ -1,7 +1,7 @@
 //! Stores in memory, which tests and the simulator use in place of sled. A simulated crash keeps exactly what was
 //! committed, even in the middle of a commit. Large values are in real files of values, on a simulated disk.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -11,6 +11,8 @@ use kvd_core::codec::Format;
 use kvd_core::mvcc::LargeBlock;
 use kvd_core::state::State;
 use kvd_storage::fs::SimDisk;
+use kvd_storage::sled_store::ShardedStore;
+use kvd_storage::space::Plan;
 use kvd_storage::split_store::{Filling, SplitStore};
 
 use super::turns::Turn;
@@ -24,6 +26,7 @@ const RENEWAL_STEPS: u32 = 50;
 pub struct MemStores {
     live: Arc<Mutex<Stored>>,
     installs: Arc<AtomicU64>,
+    is_superseded: Arc<AtomicBool>,
 }
 
 /// The store of one state, and its parts.
@@ -56,6 +59,9 @@ impl MemStores {
     /// What is left after the process died.
     #[must_use]
     pub fn crash(&self) -> Self {
+        if self.is_superseded.load(Ordering::Relaxed) {
+            return Self::new();
+        }
         let Stored { inner, disk, .. } = &*self.lock();
         Self::of(Stored::open(inner.crash(), disk.crash(inner.commits())))
     }
@@ -84,7 +90,11 @@ impl MemStores {
     }
 
     fn of(stored: Stored) -> Self {
-        Self { live: Arc::new(Mutex::new(stored)), installs: Arc::default() }
+        Self {
+            live: Arc::new(Mutex::new(stored)),
+            installs: Arc::default(),
+            is_superseded: Arc::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Stored> {
@@ -105,11 +115,22 @@ impl Stores for MemStores {
 
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
         let (blocks, rows, disk) = (Vec::new(), Vec::new(), SimDisk::new());
-        let files = Filling::new(Arc::new(disk.clone()));
+        let files = Filling::new(Arc::new(disk.clone()), Plan::AMPLE, Plan::AMPLE.flush_bytes());
         Ok(Box::new(New { blocks, rows, files, disk, stores: self.clone() }))
     }
 
-    fn renew(&self, _needed_bytes: u64, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
+    fn sled(&self) -> Option<Arc<ShardedStore>> {
+        None
+    }
+
+    fn allow_shards(&self) {}
+
+    fn supersede(&self) -> Result<(), StoreError> {
+        self.is_superseded.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn renew(&self, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
         Ok(Box::new(InPlace { steps_left: RENEWAL_STEPS, _turn: turn }))
     }
 

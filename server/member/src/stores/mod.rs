@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::state::State;
+use kvd_storage::sled_store::ShardedStore;
 use kvd_storage::split_store::SplitStore;
 
 use self::turns::Turn;
@@ -33,10 +34,18 @@ pub trait Stores: Send + Sync {
     /// A new, empty store, not yet live. One that never becomes live is deleted at the next start.
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError>;
 
-    /// Begins to rewrite the live store without its garbage, while it stays in use; files of values are not copied. Only
-    /// one new store is built at a time, for any purpose: `turn` is held until nothing is written any more.
-    /// Fails if fewer than `needed_bytes` are free.
-    fn renew(&self, needed_bytes: u64, turn: Turn) -> Result<Box<dyn Renewal>, StoreError>;
+    /// The live store's part in sled; `None` in the simulator.
+    fn sled(&self) -> Option<Arc<ShardedStore>>;
+
+    /// Lets stores have shards from now on, which no earlier release reads.
+    fn allow_shards(&self);
+
+    /// Begins to copy the head of the live store without its garbage, while it stays in use. Only one new store is built
+    /// at a time, for any purpose: `turn` is held until nothing is written any more.
+    fn renew(&self, turn: Turn) -> Result<Box<dyn Renewal>, StoreError>;
+
+    /// Has the next start delete the live state, durably.
+    fn supersede(&self) -> Result<(), StoreError>;
 
     /// Tries again to open the state that was set aside because it could not be opened, if there is one, and makes it
     /// the live one. For a member when no other member has a state.
@@ -57,11 +66,14 @@ pub trait NewStore: Send {
     /// Takes a table row.
     fn put_row(&mut self, table: Table, id: Bytes, row: Bytes) -> Result<(), StoreError>;
 
+    /// Deletes what was written so far, which may take seconds.
+    fn give_up(self: Box<Self>) {}
+
     /// Makes all of it durable under this meta.
     fn finish(self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError>;
 }
 
-/// Copies the live store to a new place. If it is dropped, what was copied is deleted at the next start.
+/// Copies the head of the live store. If it is dropped, what was copied is deleted after the next start.
 pub trait Renewal: Send {
     /// Continues for some milliseconds. After an error the member must stop.
     fn step(&mut self) -> Result<Renewed, StoreError>;
@@ -75,12 +87,10 @@ pub trait Renewal: Send {
 pub enum Renewed {
     /// There is more to do.
     Partly,
-    /// The new place is the live one, durably.
+    /// The copy has taken the head's place, durably.
     Entirely,
     /// There was no room, or the store was written to faster than it could be copied: the renewal must be given up.
     Vain,
-    /// The files of values could not be linked. The live store is unharmed, and the renewal must be given up.
-    Unlinked(std::io::Error),
 }
 
 /// A complete store that is not live yet.

@@ -1,6 +1,4 @@
-//! Stores in production: folders of sled under the data directory, one of them live.
-
-mod folder;
+//! Stores in production: folders under the data directory, one of them live.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,14 +12,15 @@ use kvd_core::mvcc::LargeBlock;
 use kvd_core::outcome::Fatal;
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDir, DataDirError};
-use kvd_storage::fs::{Disk, RealDisk};
+use kvd_storage::fs::RealDisk;
 use kvd_storage::receive::Receiver;
-use kvd_storage::sled_store::{Copied, OpenError, Rewrite, SledStore, StoreOptions};
+use kvd_storage::sled_store::{
+    Copied, MayShard, OpenError, Rewrite, ShardedStore, SledStore, StoreOptions,
+};
+use kvd_storage::space::SpaceWatch;
 use kvd_storage::split_store::SplitStore;
 use kvd_telemetry::metrics::Meters;
-use prometheus_client::metrics::histogram::Histogram;
 
-use self::folder::{Folder, Home};
 use crate::stores::turns::Turn;
 use crate::stores::{FinishedStore, LiveState, NewStore, Renewal, Renewed, Stores};
 use crate::threads::{Threads, drop_aside};
@@ -29,52 +28,67 @@ use crate::threads::{Threads, drop_aside};
 /// The folders of one data directory.
 pub struct SledStores {
     shared: Arc<Shared>,
+    live: Arc<Mutex<Stored>>,
 }
 
+/// What every store of the directory needs.
 struct Shared {
     /// Held while another state becomes the live one, on the device and in this process.
     data_dir: Mutex<DataDir>,
-    disk: Arc<dyn Disk>,
-    live: Mutex<Stored>,
-    /// Duration of syncs, in seconds.
-    syncs: Histogram,
+    options: StoreOptions,
+    volume: Arc<SpaceWatch>,
+    allows_shards: AtomicBool,
 }
 
 /// The store of one state, and its part in sled.
 #[derive(Clone)]
 struct Stored {
     store: Arc<SplitStore>,
-    home: Arc<Home>,
+    sled: Arc<ShardedStore>,
 }
 
 impl Stored {
-    fn open(sled: Arc<SledStore>) -> Result<Self, StoreError> {
-        let disk = Arc::new(RealDisk::new(sled.dir()));
-        let home = Home::new(Folder::new(sled));
-        Ok(Self { store: Arc::new(SplitStore::open(Arc::clone(&home) as _, disk)?), home })
+    fn open(sled: ShardedStore) -> Result<Self, StoreError> {
+        let (disk, sled) = (Arc::new(RealDisk::new(sled.dir())), Arc::new(sled));
+        Ok(Self { store: Arc::new(SplitStore::open(Arc::clone(&sled) as _, disk)?), sled })
     }
 }
-
-/// Whether a store is the live one.
-type IsLive = Arc<AtomicBool>;
 
 impl SledStores {
     /// Opens the live store and the state in it, reading it once; creates the first store if there is none. A store
     /// that fails a check is set aside, and an empty one takes its place.
-    pub fn open(mut data_dir: DataDir, meters: &Meters) -> Result<(Self, LiveState), OpenError> {
-        let disk = Arc::clone(data_dir.disk());
-        let syncs = meters.store_syncs.clone();
-        let ((live, state), broken) = match open_live(&mut data_dir, &disk, &syncs) {
+    pub fn open(
+        data_dir: DataDir,
+        volume: Arc<SpaceWatch>,
+        meters: &Meters,
+    ) -> Result<(Self, LiveState), OpenError> {
+        let (syncs, room, plan) =
+            (meters.store_syncs.clone(), Arc::clone(&volume), Arc::clone(&volume));
+        let options = StoreOptions {
+            flushed: Arc::new(move |took| syncs.observe(took.as_secs_f64())),
+            rest: Arc::new(rest),
+            room: Arc::new(move |bytes| room.make_room(bytes)),
+            plan: Arc::new(move || plan.plan()),
+        };
+        let (data_dir, allows_shards) = (Mutex::new(data_dir), AtomicBool::new(false));
+        let shared = Arc::new(Shared { data_dir, options, volume, allows_shards });
+        let mut data_dir = shared.data_dir();
+        if data_dir.remove_superseded().map_err(|error| unusable(data_dir.root(), error))? {
+            tracing::warn!(
+                "the state was deleted, to make room for the newer one of the other members"
+            );
+        }
+        let ((live, state), broken) = match shared.open_live(&mut data_dir) {
             Err(OpenError::Broken { reason }) => {
                 let kept =
                     data_dir.set_aside().map_err(|error| unusable(data_dir.root(), error))?;
                 tracing::warn!(%reason, ?kept, "broken checkpoints are set aside");
-                (open_live(&mut data_dir, &disk, &syncs)?, Some(reason))
+                (shared.open_live(&mut data_dir)?, Some(reason))
             }
             opened => (opened?, None),
         };
-        let shared = Shared { data_dir: Mutex::new(data_dir), disk, live: Mutex::new(live), syncs };
-        Ok((Self { shared: Arc::new(shared) }, LiveState { state, broken }))
+        drop(data_dir);
+        Ok((Self { shared, live: Arc::new(Mutex::new(live)) }, LiveState { state, broken }))
     }
 }
 
@@ -82,63 +96,8 @@ fn unusable(root: &Path, error: DataDirError) -> OpenError {
     OpenError::Io { dir: root.to_owned(), error: io::Error::other(error) }
 }
 
-fn open_live(
-    data_dir: &mut DataDir,
-    disk: &Arc<dyn Disk>,
-    syncs: &Histogram,
-) -> Result<(Stored, State), OpenError> {
-    let root = data_dir.root().to_owned();
-    let at = |error| unusable(&root, error);
-    if let Some(path) = data_dir.state() {
-        let live = open_state(&path, disk, syncs)?;
-        // Removes what the process had begun to build when it died.
-        data_dir.remove_stale().map_err(at)?;
-        return Ok(live);
-    }
-    let (number, path) = data_dir.next_state().map_err(at)?;
-    let live = open_state(&path, disk, syncs)?;
-    data_dir.switch(number).map_err(at)?;
-    Ok(live)
-}
-
-/// Opens a live store and the state in it.
-fn open_state(
-    path: &Path,
-    disk: &Arc<dyn Disk>,
-    syncs: &Histogram,
-) -> Result<(Stored, State), OpenError> {
-    let options = store_options(disk, IsLive::new(AtomicBool::new(true)), syncs);
-    SledStore::open_and_read(path, options, |store| {
-        let stored = Stored::open(store)?;
-        let state = State::open(Arc::clone(&stored.store) as _, StateOptions::DEFAULT);
-        let state = state.map_err(|error| match error {
-            Fatal::Device(reason) => StoreError::Failed(reason),
-            Fatal::Store(reason) => StoreError::Corrupt(reason),
-            broken => StoreError::Corrupt(broken.to_string()),
-        })?;
-        Ok((stored, state))
-    })
-}
-
-fn store_options(disk: &Arc<dyn Disk>, live: IsLive, syncs: &Histogram) -> StoreOptions {
-    let (free, syncs) = (Arc::clone(disk), syncs.clone());
-    StoreOptions {
-        flushed: Box::new(move |took| syncs.observe(took.as_secs_f64())),
-        // While a new store is filled, its writer sets the pace.
-        rest: Box::new(move |length| {
-            if live.load(Ordering::Relaxed) {
-                rest(length);
-            }
-        }),
-        free_bytes: Box::new(move || free.free_bytes()),
-    }
-}
-
-/// Pauses, to leave device and processors to other work. Runs on the checkpointer's thread.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the checkpointer has a thread of its own, never simulated"
-)]
+/// Pauses, to leave device and processors to other work.
+#[expect(clippy::disallowed_methods, reason = "stores on a device are never simulated")]
 fn rest(length: std::time::Duration) {
     std::thread::sleep(length);
 }
@@ -147,68 +106,92 @@ fn failed(error: impl std::fmt::Display) -> StoreError {
     StoreError::Failed(error.to_string())
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Shared {
     fn data_dir(&self) -> MutexGuard<'_, DataDir> {
-        self.data_dir.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.data_dir)
     }
 
-    fn live(&self) -> MutexGuard<'_, Stored> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+    fn open_live(self: &Arc<Self>, data_dir: &mut DataDir) -> Result<(Stored, State), OpenError> {
+        let root = data_dir.root().to_owned();
+        let at = |error| unusable(&root, error);
+        if let Some(path) = data_dir.state() {
+            // What the process had begun to build when it died may take the room that opening needs.
+            if path.exists() && !self.volume.make_room_for_file() {
+                data_dir.remove_stale().map_err(at)?;
+            }
+            let live = self.open_state(&path)?;
+            data_dir.remove_stale().map_err(at)?;
+            return Ok(live);
+        }
+        let (number, path) = data_dir.next_state().map_err(at)?;
+        let live = self.open_state(&path)?;
+        data_dir.switch(number).map_err(at)?;
+        Ok(live)
     }
 
-    /// A new, empty store beside the live one.
-    fn create(self: &Arc<Self>) -> Result<(SledStore, NewFolder), StoreError> {
-        let data_dir = self.data_dir();
-        data_dir.remove_stale().map_err(failed)?;
-        let (number, path) = data_dir.next_state().map_err(failed)?;
-        drop(data_dir);
-        let is_live = IsLive::default();
-        let options = store_options(&self.disk, Arc::clone(&is_live), &self.syncs);
-        let store = SledStore::open(&path, options).map_err(|error| match error {
-            OpenError::NoSpace => StoreError::NoSpace,
-            other => failed(other),
-        })?;
-        Ok((store, NewFolder { number, path, is_live, shared: Arc::clone(self) }))
+    /// Opens a live store and the state in it.
+    fn open_state(self: &Arc<Self>, path: &Path) -> Result<(Stored, State), OpenError> {
+        SledStore::open_and_read(path, self.options.clone(), |head| {
+            let stored = Stored::open(ShardedStore::open(head, self.may_shard())?)?;
+            let state = State::open(Arc::clone(&stored.store) as _, StateOptions::DEFAULT);
+            let state = state.map_err(|error| match error {
+                Fatal::Device(reason) => StoreError::Failed(reason),
+                Fatal::Store(reason) => StoreError::Corrupt(reason),
+                broken => StoreError::Corrupt(broken.to_string()),
+            })?;
+            Ok((stored, state))
+        })
     }
-}
 
-/// The folder of a new store, which can become the live one.
-struct NewFolder {
-    number: u64,
-    path: PathBuf,
-    is_live: IsLive,
-    shared: Arc<Shared>,
-}
-
-impl NewFolder {
-    /// Makes the store the live one, durably; `take` then puts it in place of the old one in this process.
-    fn switch(&self, take: impl FnOnce(&mut Stored)) -> Result<(), StoreError> {
-        let mut data_dir = self.shared.data_dir();
-        data_dir.switch(self.number).map_err(failed)?;
-        self.is_live.store(true, Ordering::Relaxed);
-        take(&mut self.shared.live());
-        Ok(())
+    fn may_shard(self: &Arc<Self>) -> MayShard {
+        let shared = Arc::downgrade(self);
+        Arc::new(move || {
+            let Some(shared) = shared.upgrade() else { return Ok(false) };
+            let mut data_dir = shared.data_dir();
+            if shared.allows_shards.load(Ordering::Relaxed) && shared.volume.make_room_for_file() {
+                data_dir.require(Format::of_rows(Table::Shard)).map_err(failed)?;
+            }
+            Ok(data_dir.format() >= Format::of_rows(Table::Shard))
+        })
     }
 }
 
 impl Stores for SledStores {
     fn live(&self) -> Arc<SplitStore> {
-        Arc::clone(&self.shared.live().store)
+        Arc::clone(&lock(&self.live).store)
+    }
+
+    fn sled(&self) -> Option<Arc<ShardedStore>> {
+        Some(Arc::clone(&lock(&self.live).sled))
+    }
+
+    fn allow_shards(&self) {
+        self.shared.allows_shards.store(true, Ordering::Relaxed);
     }
 
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
-        let (store, place) = self.shared.create()?;
-        Ok(Box::new(New { receiver: Receiver::new(store)?, place }))
+        let data_dir = self.shared.data_dir();
+        data_dir.remove_stale().map_err(failed)?;
+        let (number, path) = data_dir.next_state().map_err(failed)?;
+        drop(data_dir);
+        let (shared, live) = (Arc::clone(&self.shared), Arc::clone(&self.live));
+        let place = NewFolder { number, path, shared, live };
+        let head = SledStore::open(&place.path, self.shared.options.clone()).map_err(Into::into);
+        let receiver = Receiver::new(place.noting(head)?, self.shared.may_shard())?;
+        Ok(Box::new(New { receiver, place }))
     }
 
-    fn renew(&self, needed_bytes: u64, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
-        if self.shared.disk.free_bytes().map_err(failed)? < needed_bytes {
-            return Err(StoreError::NoSpace);
-        }
-        let (store, place) = self.shared.create()?;
-        let stored = self.shared.live().clone();
-        let copy = Some(Rewrite::begin(stored.home.folder().store(), store)?);
-        Ok(Box::new(Renewing { copy, stored, place, turn: Some(turn) }))
+    fn renew(&self, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
+        let sled = Arc::clone(&lock(&self.live).sled);
+        Ok(Box::new(Renewing { copy: Some(sled.copy_head()?), sled, turn: Some(turn) }))
+    }
+
+    fn supersede(&self) -> Result<(), StoreError> {
+        self.shared.data_dir().supersede().map_err(failed)
     }
 
     fn take_back(&self) -> Result<Option<State>, StoreError> {
@@ -216,7 +199,7 @@ impl Stores for SledStores {
         let Some(before) = data_dir.state() else { return Ok(None) };
         let Some(path) = data_dir.take_back().map_err(failed)? else { return Ok(None) };
         tracing::warn!(?path, "no member has a state to send: trying the one that was set aside");
-        let (stored, state) = match open_state(&path, &self.shared.disk, &self.shared.syncs) {
+        let (stored, state) = match self.shared.open_state(&path) {
             Err(OpenError::Broken { reason }) => {
                 tracing::warn!(%reason, "the state that was set aside is broken");
                 return data_dir.put_back(&before).map(|()| None).map_err(failed);
@@ -224,8 +207,7 @@ impl Stores for SledStores {
             opened => opened.map_err(failed)?,
         };
         data_dir.require(state.view().format()).map_err(failed)?;
-        let empty = std::mem::replace(&mut *self.shared.live(), stored);
-        empty.home.folder().leave();
+        std::mem::replace(&mut *lock(&self.live), stored).sled.leave();
         Ok(Some(state))
     }
 
@@ -235,6 +217,31 @@ impl Stores for SledStores {
 
     fn require(&self, format: Format) -> Result<(), StoreError> {
         self.shared.data_dir().require(format).map_err(failed)
+    }
+}
+
+/// The folder of a new store, which can become the live one.
+struct NewFolder {
+    number: u64,
+    path: PathBuf,
+    shared: Arc<Shared>,
+    live: Arc<Mutex<Stored>>,
+}
+
+impl NewFolder {
+    /// Notes if a step had no room.
+    fn noting<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        if matches!(result, Err(StoreError::NoSpace)) {
+            self.shared.volume.note_shortage();
+        }
+        result
+    }
+
+    fn remove(&self) {
+        if let Err(error) = std::fs::remove_dir_all(&self.path) {
+            // The next start deletes every state that CURRENT does not name.
+            tracing::debug!(%error, "a part of a state was not deleted");
+        }
     }
 }
 
@@ -249,19 +256,26 @@ impl NewStore for New {
         data_dir.require(Format::of_block(&block)).map_err(failed)?;
         let has_files = data_dir.format() >= Format::Fourth;
         drop(data_dir);
-        if has_files && LargeBlock::is_one(&block) {
-            return self.receiver.put_large(id, &block);
-        }
-        self.receiver.put_block(id, &block)
+        self.place.noting(if has_files && LargeBlock::is_one(&block) {
+            self.receiver.put_large(id, &block)
+        } else {
+            self.receiver.put_block(id, &block)
+        })
     }
 
     fn put_row(&mut self, table: Table, id: Bytes, row: Bytes) -> Result<(), StoreError> {
         self.place.shared.data_dir().require(Format::of_rows(table)).map_err(failed)?;
-        self.receiver.put_row(table, &id, &row)
+        self.place.noting(self.receiver.put_row(table, &id, &row))
+    }
+
+    fn give_up(self: Box<Self>) {
+        drop(self.receiver);
+        self.place.remove();
     }
 
     fn finish(self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError> {
-        let stored = Stored::open(Arc::new(self.receiver.finish(meta.clone())?))?;
+        let stored = self.receiver.finish(meta.clone()).and_then(Stored::open);
+        let stored = self.place.noting(stored).inspect_err(|_| self.place.remove())?;
         Ok(Box::new(Finished { stored, place: self.place }))
     }
 }
@@ -277,68 +291,43 @@ impl FinishedStore for Finished {
     }
 
     fn make_live(&self) -> Result<(), StoreError> {
-        self.place.switch(|live| {
-            live.home.folder().leave();
-            *live = self.stored.clone();
-        })
+        let NewFolder { number, shared, live, .. } = &self.place;
+        let mut data_dir = shared.data_dir();
+        shared.volume.make_room_for_file();
+        data_dir.switch(*number).map_err(failed)?;
+        let old = std::mem::replace(&mut *lock(live), self.stored.clone());
+        old.sled.leave();
+        Ok(())
     }
 }
 
-/// Copies the live state to another folder.
+/// Copies the head of the live store.
 struct Renewing {
     copy: Option<Rewrite>,
-    stored: Stored,
-    place: NewFolder,
+    sled: Arc<ShardedStore>,
     /// Held until this is dropped.
     turn: Option<Turn>,
 }
 
-/// Why a complete copy did not become the live state.
-#[derive(Debug, thiserror::Error)]
-enum NotMoved {
-    #[error(transparent)]
-    Link(io::Error),
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
 impl Renewal for Renewing {
     fn step(&mut self) -> Result<Renewed, StoreError> {
-        let copied = match &mut self.copy {
-            Some(copy) => copy.step(),
-            None => return Ok(Renewed::Entirely),
+        let Some(mut copy) = self.copy.take() else { return Ok(Renewed::Entirely) };
+        let renewed = match copy.step() {
+            Ok(Copied::Partly) => {
+                self.copy = Some(copy);
+                Ok(Renewed::Partly)
+            }
+            Ok(Copied::Nearly) => self.sled.replace_head(copy).map(|()| Renewed::Entirely),
+            copied => copied.map(|_outrun| Renewed::Vain),
         };
-        match copied {
-            Ok(Copied::Partly) => return Ok(Renewed::Partly),
-            Ok(Copied::Nearly) => {}
-            Ok(Copied::Outrun) | Err(StoreError::NoSpace) => return Ok(Renewed::Vain),
-            Err(error) => return Err(error),
-        }
-        let Some(copy) = self.copy.take() else { return Ok(Renewed::Entirely) };
-        let (Stored { store, home }, place) = (&self.stored, &self.place);
-        let moved = store.move_to(Arc::new(RealDisk::new(&place.path)), |files| {
-            home.folder().link(files, &place.path).map_err(NotMoved::Link)?;
-            folder::sync_links(files, &place.path).map_err(failed)?;
-            home.exchange(|| {
-                let folder = Folder::new(Arc::new(copy.finish()?));
-                place.switch(|live| {
-                    assert!(Arc::ptr_eq(&live.home, home), "one store is built at a time")
-                })?;
-                Ok(folder)
-            })?;
-            Ok(())
-        });
-        match moved {
-            Ok(()) => Ok(Renewed::Entirely),
-            Err(NotMoved::Link(error)) => Ok(Renewed::Unlinked(error)),
-            Err(NotMoved::Store(StoreError::NoSpace)) => Ok(Renewed::Vain),
-            Err(NotMoved::Store(error)) => Err(error),
-        }
+        if matches!(renewed, Err(StoreError::NoSpace)) { Ok(Renewed::Vain) } else { renewed }
     }
 
     fn give_up(mut self: Box<Self>) {
         drop(self.copy.take());
-        folder::remove(&self.place.path);
+        if let Err(error) = self.sled.remove_copy() {
+            tracing::debug!(%error, "an unfinished copy stays until the next one");
+        }
     }
 }
 
@@ -356,12 +345,11 @@ impl Drop for Renewing {
 mod tests {
     use kvd_core::ids::{ClusterId, Incarnation, MemberId};
     use kvd_storage::datadir::Identity;
-    use kvd_storage::fs::RealDisk;
 
     use super::*;
     use crate::stores::turns::Turns;
 
-    /// The next store would be begun in the same place.
+    /// The next copy would be begun in the same place.
     #[tokio::test]
     async fn a_copy_keeps_its_turn() {
         let folder = tempfile::tempdir().unwrap();
@@ -369,12 +357,11 @@ mod tests {
         let (cluster, member) = (ClusterId(1), MemberId(2));
         let identity = Identity { cluster, member, incarnation: Incarnation(3) };
         let data_dir = DataDir::open_or_create(disk, folder.path(), Some(identity)).unwrap();
-        let (stores, _state) = SledStores::open(data_dir, &Meters::default()).unwrap();
-        let turns = Turns::default();
-        let copy = stores.renew(0, turns.take_if_free().unwrap()).unwrap();
+        let opened = SledStores::open(data_dir, SpaceWatch::for_tests(), &Meters::default());
+        let (stores, turns) = (opened.unwrap().0, Turns::default());
+        let copy = stores.renew(turns.take_if_free().unwrap()).unwrap();
         assert!(turns.take_if_free().is_none());
         drop(copy);
-        drop(turns.take().await);
-        stores.create().unwrap();
+        stores.renew(turns.take().await).unwrap();
     }
 }

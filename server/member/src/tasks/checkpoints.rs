@@ -6,16 +6,15 @@ use kvd_core::checkpoint::Meta;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
 use kvd_storage::log::RaftLog;
-use kvd_storage::space::Level;
+use kvd_storage::space::{Level, Room, SpaceWatch};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::apply::{Applier, ApplyError, Published};
-use crate::config::FreeBytes;
 use crate::handles::Handles;
 use crate::limits::{
     CHECKPOINT_INTERVAL, LOG_RETAINED_BYTES, LOG_RETAINED_BYTES_MIN, LOG_RETAINED_FOR_BACKUP_BYTES,
-    LOG_RETAINED_PERCENT, log_bytes_max,
+    LOG_RETAINED_PERCENT,
 };
 use crate::raft::{Checkpoints, ConsensusError, Raft, SnapshotSender};
 
@@ -27,22 +26,18 @@ pub(super) enum PurgeError {
     Consensus(#[from] ConsensusError),
 }
 
-/// How long the log is kept for slow peers.
-#[derive(Clone, Copy, Debug)]
-struct Retention {
-    /// Entries below the applied one that always stay; etcd's `--snapshot-catchup-entries`.
-    entries: u64,
-    /// Bytes that always stay, however many entries that is; zero if a short log was configured.
-    bytes: u64,
-}
+/// etcd's default for `--snapshot-catchup-entries`.
+const ENTRIES_DEFAULT: u64 = 5000;
 
-impl Retention {
-    /// Retention for this many entries. Fewer than etcd's default mean that the operator wants a short log.
-    fn of_entries(entries: u64) -> Self {
-        let default_entries = 5000;
-        let bytes = if entries < default_entries { 0 } else { LOG_RETAINED_BYTES };
-        Self { entries, bytes }
-    }
+/// The least and the most bytes of a log of this length that stay for a peer that was away. Between them, the flag's number
+/// of entries decides. Fewer than the default mean that the operator wants a short log, and more a long one.
+fn retained(entries: u64, state_bytes: u64, log_bytes: u64, room: Room) -> (u64, u64) {
+    let (bytes_max, share) =
+        (room.log_bytes_max(log_bytes), state_bytes / 100 * LOG_RETAINED_PERCENT);
+    let most =
+        if entries > ENTRIES_DEFAULT { bytes_max } else { LOG_RETAINED_BYTES.min(bytes_max / 4) };
+    let least = share.clamp(LOG_RETAINED_BYTES_MIN, LOG_RETAINED_BYTES).min(most);
+    (if entries < ENTRIES_DEFAULT { 0 } else { least }, most)
 }
 
 /// Tells the applier which checkpoints became durable, so that it frees what it kept for them; then it tells `noted`.
@@ -70,10 +65,10 @@ pub(super) struct Purge {
     log: RaftLog,
     checkpoints: Checkpoints,
     snapshots: SnapshotSender,
-    space: watch::Receiver<Level>,
-    free_bytes: FreeBytes,
+    volume: Arc<SpaceWatch>,
     journaled: watch::Receiver<Index>,
-    retention: Retention,
+    /// Entries below the applied one that stay; etcd's `--snapshot-catchup-entries`.
+    entries: u64,
 }
 
 impl Purge {
@@ -85,19 +80,29 @@ impl Purge {
             log: handles.log.clone(),
             checkpoints: handles.checkpoints.clone(),
             snapshots: handles.snapshots.clone(),
-            space: handles.world.space.clone(),
-            free_bytes: Arc::clone(&handles.world.free_bytes),
+            volume: Arc::clone(&handles.world.volume),
             journaled: handles.journaled.subscribe(),
-            retention: Retention::of_entries(handles.config.snapshot_catchup_entries),
+            entries: handles.config.snapshot_catchup_entries,
         }
     }
 
     /// Has a changed state checkpointed regularly, however little changed. Reports durable checkpoints to openraft, and
     /// purges the log below them: openraft wants a snapshot before it purges, and the checkpoint serves as one.
-    pub(super) async fn run(self, mut noted: watch::Receiver<()>) -> Result<(), PurgeError> {
+    pub(super) async fn run(
+        self,
+        mut noted: watch::Receiver<()>,
+        mut levels: watch::Receiver<Level>,
+    ) -> Result<(), PurgeError> {
         let (mut done, mut due) = (Index(0), Instant::now() + CHECKPOINT_INTERVAL);
         loop {
-            if let Ok(Ok(())) = timeout_at(due, noted.changed()).await {
+            let changed = async {
+                tokio::select! {
+                    biased;
+                    changed = noted.changed() => changed,
+                    Ok(()) = levels.changed() => Ok(()),
+                }
+            };
+            if let Ok(Ok(())) = timeout_at(due, changed).await {
                 self.checkpoints.report();
                 self.raft.report_checkpoint().await?;
                 if let Some(upto) = self.upto() {
@@ -114,56 +119,50 @@ impl Purge {
         }
     }
 
-    /// The entry up to which the log may be purged now. Everything after the checkpoint before the last stays, because a
-    /// start needs it if the last checkpoint is broken. Entries and bytes for peers that were away or are being sent a
-    /// snapshot stay too, and so do the entries that the backup lacks.
+    /// The entry up to which the log may be purged now. Entries for peers that were away or are being sent a snapshot
+    /// stay, and so do those that the backup lacks, as far as there is room for them.
     fn upto(&self) -> Option<Index> {
-        let Self { log, retention, .. } = self;
+        let (log, view, room) = (&self.log, self.published.view(), self.volume.room());
         if active(Mutant::PurgeEarly) {
-            log.purge(self.published.view().at());
+            log.purge(view.at());
         }
-        let previous = self.checkpoints.purgeable()?.index;
-        let by_entries = self.published.applied().0.saturating_sub(retention.entries);
-        let by_bytes = match retention.bytes {
-            0 => previous,
-            bytes => {
-                let share = self.published.view().stored_bytes() / 100 * LOG_RETAINED_PERCENT;
-                log.beyond_newest(bytes.min(share.max(LOG_RETAINED_BYTES_MIN)))
-            }
-        };
-        let mut upto = previous.min(Index(by_entries)).min(by_bytes);
+        if room.level < Level::Plenty {
+            return self.checkpoints.last().map(|last| last.applied.index).filter(|it| it.0 > 0);
+        }
+        let (least, most) = retained(self.entries, view.stored_bytes(), log.bytes(), room);
+        let by_entries = Index(view.at().index.0.saturating_sub(self.entries));
+        let by_bytes = if least == 0 { by_entries } else { log.beyond_newest(least) };
+        let mut upto = by_entries.min(by_bytes).max(log.beyond_newest(most));
+        upto = upto.min(self.checkpoints.purgeable()?.index);
+        let bytes_max = room.log_bytes_max(log.bytes());
         // A peer that is being sent a snapshot needs the entries after it next. Without them, a slow transfer would be
         // followed by another one.
         if let Some(sent) = self.snapshots.oldest_on_its_way() {
-            let limit = log_bytes_max(log.bytes(), (self.free_bytes)());
-            upto = upto.min(sent.max(log.beyond_newest(limit)));
+            upto = upto.min(sent.max(log.beyond_newest(bytes_max)));
         }
-        if *self.space.borrow() == Level::Plenty {
-            let limit = log.beyond_newest(LOG_RETAINED_FOR_BACKUP_BYTES);
-            upto = upto.min(limit.max(*self.journaled.borrow()));
-        }
+        let for_backup = log.beyond_newest(LOG_RETAINED_FOR_BACKUP_BYTES.min(bytes_max));
+        upto = upto.min(for_backup.max(*self.journaled.borrow()));
         (upto > Index(0)).then_some(upto)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kvd_storage::space::{GRAIN_BYTES, Removal, Volume};
+
     use super::*;
 
     #[test]
-    fn the_log_for_a_follower_may_take_a_quarter_of_the_free_space() {
-        assert_eq!(log_bytes_max(0, 100 << 30), 25 << 30);
-        assert_eq!(
-            log_bytes_max(20 << 30, 80 << 30),
-            25 << 30,
-            "its own growth does not lower the limit"
-        );
-        assert_eq!(log_bytes_max(0, 0), 1 << 30);
-    }
-
-    #[test]
-    fn only_fewer_entries_than_the_default_shorten_the_log() {
-        assert_eq!(Retention::of_entries(5000).bytes, LOG_RETAINED_BYTES);
-        assert_eq!(Retention::of_entries(4999).bytes, 0);
+    fn the_log_is_bounded_in_bytes_and_gives_way() {
+        let mib = |entries, free_mib: u64| {
+            let volume = Volume { free_bytes: free_mib << 20, own_bytes: 400 << 20 };
+            let room = Room::assess(GRAIN_BYTES, volume, None, Removal::default(), Level::Plenty);
+            let (least, most) = retained(entries, 0, 0, room);
+            (least >> 20, most >> 20)
+        };
+        assert_eq!(mib(5000, 100_000), (16, 64));
+        assert_eq!(mib(4999, 100_000), (0, 64));
+        assert_eq!(mib(5001, 100_000), (16, 33_238));
+        assert_eq!([mib(5000, 112), mib(5001, 30)], [(5, 5), (0, 0)]);
     }
 }

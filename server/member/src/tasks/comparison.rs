@@ -23,7 +23,7 @@ use crate::apply::Applier;
 use crate::availability::Availability;
 use crate::cluster::Cluster;
 use crate::handles::Handles;
-use crate::limits::{SMALL_FILE_BYTES, STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX};
+use crate::limits::{STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX};
 use crate::peer::table::PeerStatus;
 use crate::request::Writer;
 use crate::threads::ReaderPool;
@@ -36,7 +36,6 @@ pub(super) struct Comparison {
     writer: Arc<Writer>,
     readers: ReaderPool,
     markers: MarkerFiles,
-    room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     interval: Duration,
     /// Other members whose state is known to be wrong.
     odd_members: watch::Sender<BTreeSet<MemberId>>,
@@ -57,7 +56,6 @@ impl Comparison {
             writer,
             readers: handles.readers.clone(),
             markers: handles.world.markers.clone(),
-            room: Arc::clone(&handles.world.room),
             interval: handles.config.limits.state_compare_interval,
             odd_members: handles.odd_members.clone(),
             undecided_since: None,
@@ -153,9 +151,9 @@ impl Comparison {
 
     /// Notes on disk that the state is wrong, and which members have the right one; `None` if the process ends.
     async fn note(&self, majority: Vec<MemberId>) -> Option<Result<Divergence, DataDirError>> {
-        let (markers, room) = (self.markers.clone(), Arc::clone(&self.room));
+        let (markers, volume) = (self.markers.clone(), Arc::clone(&self.cluster.space.volume));
         let note = move || {
-            room(SMALL_FILE_BYTES);
+            volume.make_room_for_file();
             let rebuilds = markers.read()?.divergence.rebuilds.saturating_add(1);
             let noted = Divergence { fetch_from: majority, rebuilds };
             markers.write(&Marker::Diverged(noted.clone())).map(|()| noted)

@@ -6,6 +6,7 @@ mod comparison;
 mod dictionaries;
 mod duties;
 mod news;
+mod outgrown;
 mod probes;
 mod ready;
 mod reclaim;
@@ -26,6 +27,7 @@ use self::checkpoints::Purge;
 use self::comparison::Comparison;
 use self::duties::Duties;
 use self::news::News;
+use self::outgrown::Outgrown;
 use self::ready::Readiness;
 use self::reclaim::Reclaim;
 use self::removal::Removal;
@@ -108,7 +110,9 @@ impl Tasks {
             probes::run(cluster(), config.founders.clone()),
         );
         let news = News::new(cluster(), handles.leader_changes.clone(), inputs.founds);
-        self.upkeep("verdict", steward::run(cluster(), handles.health.clone(), news));
+        let (health, stores) = (handles.health.clone(), Arc::clone(&handles.world.stores));
+        let steward = steward::run(cluster(), health, news, Outgrown::new(handles), stores);
+        self.upkeep("verdict", steward);
         self.upkeep("removal", Removal::new(handles).run());
         self.upkeep("readiness", Readiness::new(handles, requests).run());
         self.upkeep("duties", Duties::new(handles, writer()).run());
@@ -117,7 +121,10 @@ impl Tasks {
         let mut noted = inputs.store_changes.subscribe();
         // The replay of the log may have made a checkpoint.
         noted.mark_changed();
-        self.upkeep("checkpoints", Purge::new(handles).run(noted.clone()));
+        self.upkeep(
+            "checkpoints",
+            Purge::new(handles).run(noted.clone(), handles.world.levels.clone()),
+        );
         let (compression, poll) = (requests.compression.clone(), config.limits.compression_poll);
         self.upkeep("scrub", Scrub::new(handles, compression.clone(), &inputs).run());
         self.upkeep("dictionaries", dictionaries::run(cluster(), writer(), compression, poll));

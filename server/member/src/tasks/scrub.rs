@@ -11,7 +11,7 @@ use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
 use kvd_core::codec::Format;
 use kvd_core::ids::ChangeId;
 use kvd_core::view::Converted;
-use kvd_storage::space::Level;
+use kvd_storage::space::SpaceWatch;
 use kvd_storage::split_store::SplitStore;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
@@ -32,7 +32,7 @@ pub(super) struct Scrub {
     applier: Applier,
     checkpoints: Checkpoints,
     stores: Arc<dyn Stores>,
-    space: watch::Receiver<Level>,
+    volume: Arc<SpaceWatch>,
     compression: Compression,
     /// Threads that do the work, apart from those that serve reads.
     aside: ReaderPool,
@@ -49,7 +49,7 @@ impl Scrub {
             applier: handles.applier.clone(),
             checkpoints: handles.checkpoints.clone(),
             stores: Arc::clone(&handles.world.stores),
-            space: handles.world.space.clone(),
+            volume: Arc::clone(&handles.world.volume),
             compression,
             aside: upkeep.aside.clone(),
             store_changes: upkeep.store_changes.clone(),
@@ -116,9 +116,7 @@ impl Scrub {
 
     /// Until the old blocks are freed, the new ones take more space. A leader shows that the cluster runs this release.
     fn may_convert(&self) -> bool {
-        self.compression.is_on
-            && self.leader_changes.get() > 0
-            && *self.space.borrow() == Level::Plenty
+        self.compression.is_on && self.leader_changes.get() > 0 && !self.volume.room().is_short()
     }
 
     /// Reads the state with this generation up to its present revision. Returns whether it could convert all the way.

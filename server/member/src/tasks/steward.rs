@@ -1,6 +1,7 @@
 //! Asks for [the verdict](crate::verdict) at each tick and at each change of the leader, and acts on it.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -9,18 +10,27 @@ use kvd_core::ids::Index;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::news::News;
+use super::outgrown::Outgrown;
 use crate::cluster::Cluster;
 use crate::handover::Reason;
 use crate::health::{Condition, Health, Sickness};
 use crate::raft::{Lead, empty_proposal};
+use crate::stores::Stores;
 use crate::verdict::{Judge, Signs};
 
 /// Judges this member again and again.
-pub(super) async fn run(cluster: Cluster, health: Health, mut news: News) {
+pub(super) async fn run(
+    cluster: Cluster,
+    health: Health,
+    mut news: News,
+    mut outgrown: Outgrown,
+    stores: Arc<dyn Stores>,
+) {
     let Cluster { raft, peers, handovers, .. } = &cluster;
     let (mut leads, mut probed) = (raft.leadership_changes(), peers.probed());
     let (mut handing_over, mut standing) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
     let (mut judge, mut now, mut judged_at) = (Judge::default(), Duration::ZERO, Instant::now());
+    let (mut giving_up, mut is_upgraded) = (pin!(Fuse::terminated()), false);
     // An entry that was known to be committed at this time, and is not in the log yet.
     let mut awaited: Option<(Index, Duration)> = None;
     loop {
@@ -54,12 +64,22 @@ pub(super) async fn run(cluster: Cluster, health: Health, mut news: News) {
         handovers.conclude();
         handovers.set_sick(verdict.sick);
         news.tell(lead, &situation);
+        if giving_up.is_terminated()
+            && let Some(attempt) = outgrown.look(&situation, now)
+        {
+            giving_up.set(attempt.fuse());
+        }
+        if !is_upgraded && lead.known().is_some() && cluster.is_upgraded() {
+            is_upgraded = true;
+            stores.allow_shards();
+        }
 
         let tick = situation.timing.tick();
         let next = peers.presence().next_tick(tick).min(judged_at + verdict.holds.min(tick));
         tokio::select! {
             biased;
             () = &mut handing_over => {}
+            () = &mut giving_up => {}
             // If consensus has ended, its own task says why.
             _stood = &mut standing => {}
             _ = timeout_at(next, leads.changed()) => {}

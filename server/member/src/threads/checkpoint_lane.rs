@@ -9,6 +9,7 @@ use kvd_core::checkpoint::{Checkpoint, CheckpointStore, Meta};
 use kvd_core::ids::LogId;
 use kvd_storage::checkpointer::{Checkpointer, Gates, Report, Step, Wake};
 use kvd_storage::log::RaftLog;
+use kvd_storage::space::SpaceWatch;
 use tokio::sync::mpsc;
 
 use crate::fatal::FatalSignal;
@@ -22,9 +23,6 @@ const LOOK: Duration = Duration::from_millis(10);
 /// The last durable entry of this member's log. No checkpoint goes beyond it: with a state ahead of its own log, the
 /// member could not start again.
 pub(crate) type DurableLog = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
-
-/// Whether so many bytes can be written.
-pub(crate) type Room = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// A checkpoint was lost on its way. Later ones would lack its rows, so the member stops.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +45,7 @@ struct SharedLane {
     pool: ReaderPool,
     delay: SyncDelay,
     durable_log: DurableLog,
-    room: Room,
+    volume: Arc<SpaceWatch>,
     /// Checkpoints that became durable, with the generation of their state.
     durable: mpsc::Sender<(u64, Meta)>,
     fatal: FatalSignal,
@@ -73,7 +71,7 @@ impl CheckpointLane {
         threads: Threads,
         delay: SyncDelay,
         durable_log: DurableLog,
-        room: Room,
+        volume: Arc<SpaceWatch>,
         durable: mpsc::Sender<(u64, Meta)>,
         fatal: FatalSignal,
     ) -> Self {
@@ -83,7 +81,7 @@ impl CheckpointLane {
             pool: ReaderPool::of(threads, "checkpoint", 2, BEHIND),
             delay,
             durable_log,
-            room,
+            volume,
             durable,
             fatal,
             present,
@@ -163,7 +161,8 @@ impl CheckpointLane {
     }
 
     fn gates(&self, generation: u64) -> Gates {
-        let (log, room) = (Arc::clone(&self.inner.durable_log), Arc::clone(&self.inner.room));
+        let log = Arc::clone(&self.inner.durable_log);
+        let (room, volume) = (Arc::clone(&self.inner.volume), Arc::clone(&self.inner.volume));
         let (durable, fatal) = (self.inner.durable.clone(), self.inner.fatal.clone());
         let generations = Arc::clone(&self.inner.generations);
         // A checkpoint is tried again after every sync of the log, but this is logged only once.
@@ -173,10 +172,13 @@ impl CheckpointLane {
         stuck.stop();
         Gates {
             durable: Box::new(move || log()),
-            room: Box::new(move |bytes| room(bytes)),
+            room: Box::new(move |bytes| room.make_room(bytes)),
             report: Box::new(move |report| match report {
                 Report::Durable(meta) => {
                     stuck.stop();
+                    volume.end_checkpoint();
+                    // Writes may wait for this measurement.
+                    let _measured_again_soon = volume.measure();
                     if is_told.swap(false, Ordering::Relaxed) {
                         tracing::info!("there is free space for checkpoints again");
                     }
@@ -186,6 +188,7 @@ impl CheckpointLane {
                 }
                 Report::NoSpace => {
                     stuck.start();
+                    volume.note_shortage();
                     if !is_told.swap(true, Ordering::Relaxed) {
                         tracing::warn!("no free space for a checkpoint; retrying until there is");
                     }

@@ -22,7 +22,7 @@ pub(crate) fn draw(random: &Random) -> u64 {
     (random.lock().unwrap_or_else(PoisonError::into_inner))()
 }
 
-/// Opens the log in a folder of the disk. Its flusher is not started yet.
+/// Opens the log in a folder of the disk, with segments of this length for now. Its flusher is not started yet.
 pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     folder: &Path,

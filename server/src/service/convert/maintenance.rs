@@ -136,6 +136,7 @@ mod tests {
             last: Index(9),
             revision: Revision(5),
             is_learner: false,
+            disk_used_bytes: 0,
             db_size: 4096,
             db_size_in_use: 100,
             quota_bytes: 0,

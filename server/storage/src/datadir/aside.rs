@@ -10,7 +10,38 @@ use super::{CURRENT, DataDir, DataDirError, MEMBER, number_of};
 use crate::sled_store;
 use crate::split_store::SUSPECT;
 
+/// An empty file that says that a quorum of other members has newer states, and that the disk has no room for two.
+const SUPERSEDED: &str = "SUPERSEDED";
+
 impl DataDir {
+    /// Has the next start delete the live state.
+    pub fn supersede(&self) -> Result<(), DataDirError> {
+        let Some(path) = self.state() else { return Ok(()) };
+        let marked =
+            fs::File::create(path.join(SUPERSEDED)).and_then(|_| fs::File::open(&path)?.sync_all());
+        marked.map_err(|error| self.io_error(error))
+    }
+
+    /// Deletes the live state if it was superseded, and returns whether it was. If this is interrupted, the rest counts as
+    /// broken, and is fetched too.
+    pub fn remove_superseded(&self) -> Result<bool, DataDirError> {
+        let Some(path) = self.state().filter(|path| path.join(SUPERSEDED).exists()) else {
+            return Ok(false);
+        };
+        let remove = || {
+            // The large parts go first, while the mark is still there.
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() {
+                    fs::remove_dir_all(entry.path())?;
+                }
+            }
+            fs::remove_dir_all(&path)?;
+            self.disk.sync_dir(Path::new(MEMBER))
+        };
+        remove().map(|()| true).map_err(|error| self.io_error(error))
+    }
+
     /// Moves the unusable live state out of the way. Returns its new path, unless the state was empty. Deletes the
     /// state that was set aside before, because several whole states would fill the device, and the newest tells most.
     pub fn set_aside(&mut self) -> Result<Option<PathBuf>, DataDirError> {

@@ -11,12 +11,10 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{
-    Advice, FlockOperation, IFlags, fadvise, flock, ioctl_getflags, ioctl_setflags, statvfs,
-};
+use rustix::fs::{Advice, FlockOperation, IFlags, fadvise, flock, ioctl_getflags, ioctl_setflags};
 
 use super::direct::DirectFile;
-use super::{Disk, DiskFile, OpenMode};
+use super::{Disk, DiskFile, OpenMode, volume};
 
 /// Permissions of files: a log contains every secret that was ever stored.
 const FILE_MODE: u32 = 0o600;
@@ -106,8 +104,11 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let figures = statvfs(&self.root)?;
-        Ok(figures.f_bavail.saturating_mul(figures.f_frsize))
+        volume::free_bytes(&self.root)
+    }
+
+    fn used_bytes(&self, folder: &Path) -> io::Result<u64> {
+        volume::used_bytes(&self.root.join(folder))
     }
 }
 
@@ -151,9 +152,10 @@ impl DiskFile for RealFile {
 
     fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), offset, len) {
-            // Some file systems do not support it.
-            Err(rustix::io::Errno::OPNOTSUPP) => super::write_zeros(self, offset, len),
-            other => Ok(other?),
+            Ok(()) if self.file.metadata()?.blocks() * 512 >= offset + len => Ok(()),
+            // ZFS accepts the call, and allocates nothing.
+            Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => super::write_noise(self, offset, len),
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -147,8 +147,6 @@ impl SimDisk {
     }
 
     /// Leaves room for this many bytes in addition to the present files.
-    /// [`Thresholds::next`](crate::space::Thresholds::next) says how a member reacts to the value of
-    /// [`Disk::free_bytes`].
     pub fn set_free(&self, bytes: u64) {
         let mut state = self.state();
         state.capacity = Some(state.used() + bytes);

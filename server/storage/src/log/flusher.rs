@@ -21,7 +21,7 @@ use super::frame::{FrameBuilder, Life, SECTOR_BYTES};
 use super::record::Record;
 use super::segment::{Filling, Folder, Spare, failed};
 use super::{Failure, FrameTimes, LogError, LogState, OnDurable, Options, Shared, Work};
-use crate::fs::DiskFile;
+use crate::fs::{DiskFile, is_full};
 
 /// Whether a step found something to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +176,8 @@ impl Flusher {
                 // The unwritten frame may contain a purge. No segment may be removed before that is durable.
                 return Ok(Step::Idle);
             }
-            let kept_house = flusher.recycle_one()? || flusher.prepare_piece()?;
+            let kept_house =
+                flusher.recycle_one()? || flusher.remove_spare()? || flusher.prepare_piece()?;
             Ok(if wrote || kept_house { Step::Worked } else { Step::Idle })
         })
     }
@@ -400,14 +401,7 @@ fn has_space(
 ) -> Result<bool, LogError> {
     match result {
         Ok(()) => Ok(true),
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-            ) =>
-        {
-            Ok(false)
-        }
+        Err(error) if is_full(&error) => Ok(false),
         Err(error) => Err(describe(error)),
     }
 }

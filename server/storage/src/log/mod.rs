@@ -102,12 +102,15 @@ type BeforeEntry = dyn Fn(&LogEntry) -> io::Result<()> + Send + Sync;
 /// Called when the disk is full. Returns whether there is room now.
 type MakeRoom = dyn Fn(u64) -> bool + Send + Sync;
 
+/// Returns the length of the next segment of a log with so many bytes.
+type SegmentBytes = dyn Fn(u64) -> u64 + Send + Sync;
+
 /// Called once, when the work is durable or will never be.
 pub type OnDurable = Box<dyn FnOnce(Result<(), io::Error>) + Send>;
 
 /// Sizes, and the source of nonces.
 pub struct Options {
-    /// Length of a segment file; 16 MiB in production.
+    /// Length of a segment file, until [`RaftLog::size_segments`] says otherwise.
     pub segment_bytes: u64,
     /// Number of prepared spare segments; 2 in production. They let the log continue for a while on a full disk.
     pub spares: usize,
@@ -249,6 +252,11 @@ impl RaftLog {
         self.shared.hooks().full = Some(Arc::from(make_room));
     }
 
+    /// Sets the function that decides the length of further segments, in whole sectors.
+    pub fn size_segments(&self, segment_bytes: Box<SegmentBytes>) {
+        self.shared.hooks().segment_bytes = Some(Arc::from(segment_bytes));
+    }
+
     /// Calls `waker` whenever something is queued; it drives the simulator's task. Replaces an earlier waker.
     pub fn set_waker(&self, waker: Box<dyn Fn() + Send + Sync>) {
         self.shared.hooks().waker = Some(Arc::from(waker));
@@ -257,7 +265,19 @@ impl RaftLog {
     /// Total length of all segments that are not recycled yet.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.shared.memory().segments.values().map(|segment| segment.end).sum()
+        self.shared.memory().bytes()
+    }
+
+    /// Bytes of the entries after this index, whether they are written or not.
+    #[must_use]
+    pub fn bytes_after(&self, index: Index) -> u64 {
+        let memory = self.shared.memory();
+        let after = memory.contents.clamp(index.next(), Index(u64::MAX));
+        let Some(first) = memory.contents.location(after.start) else { return 0 };
+        let segments = memory.segments.range(first.segment..).filter(|_| first.segment != 0);
+        let written = segments.map(|(_, segment)| segment.end).sum::<u64>();
+        let queued = memory.queue.iter().map(|work| work.bytes() as u64).sum::<u64>();
+        written.saturating_sub(first.offset) + queued
     }
 
     /// The last index that is not within the newest `bytes` of the log, counted in whole segments; zero if all are.
@@ -317,6 +337,7 @@ struct Hooks {
     entry: Option<Arc<BeforeEntry>>,
     frame: Option<Arc<OnFrame>>,
     full: Option<Arc<MakeRoom>>,
+    segment_bytes: Option<Arc<SegmentBytes>>,
     waker: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
@@ -362,6 +383,10 @@ impl Shared {
 }
 
 impl LogMemory {
+    fn bytes(&self) -> u64 {
+        self.segments.values().map(|segment| segment.end).sum()
+    }
+
     fn push(&mut self, work: Work) {
         self.queue.push_back(work);
     }

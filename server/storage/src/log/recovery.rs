@@ -141,7 +141,9 @@ impl LogFiles {
             }
             head => {
                 let former = head.map(|(header, _)| header.life);
-                if file_bytes == options.segment_bytes && self.spares.len() < options.spares_max() {
+                if file_bytes.is_multiple_of(SECTOR_BYTES)
+                    && self.spares.len() < options.spares_max()
+                {
                     self.spares.push_back(Spare { seq, file, file_bytes, former });
                 } else {
                     self.useless.push(name);
@@ -182,7 +184,7 @@ fn take_run(heads: &mut BTreeMap<u64, Own>) -> BTreeMap<u64, Own> {
     run
 }
 
-/// Removes segments before the run, unfinished files, and spares with the wrong size.
+/// Removes segments before the run, unfinished files, and spares that are too many.
 fn remove_leftovers(folder: &Folder, found: &LogFiles) -> Result<(), LogError> {
     let useless = found.useless.iter().map(|name| folder.path.join(name));
     let purged = found.heads.keys().map(|seq| folder.segment(*seq));

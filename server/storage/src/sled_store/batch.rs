@@ -78,6 +78,6 @@ impl Batch {
             }
         }
         self.bytes = 0;
-        commit::flush(store)
+        store.pace.flush(&store.tree)
     }
 }

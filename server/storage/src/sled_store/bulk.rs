@@ -11,10 +11,6 @@ use super::{SledStore, commit, keys, verify};
 /// The rows of a snapshot get the lowest possible sequence.
 const ROW_SEQUENCE: u64 = 1;
 
-/// Number of bytes between two flushes if no log shares the device. Syncing this much takes little longer than syncing
-/// a quarter of it; until the flush, sled keeps the data in memory several times over.
-const FLUSH_BYTES_ALONE: u64 = 4 * commit::FLUSH_BYTES;
-
 /// An empty store that is being filled.
 pub(crate) struct Bulk {
     store: SledStore,
@@ -25,18 +21,12 @@ pub(crate) struct Bulk {
 }
 
 impl Bulk {
-    /// Fills an empty store.
-    pub(crate) fn new(store: SledStore) -> Result<Self, StoreError> {
+    /// Fills an empty store, with a flush after so many bytes.
+    pub(crate) fn new(store: SledStore, flush_bytes: u64) -> Result<Self, StoreError> {
         if store.sequence() != 0 {
             return Err(StoreError::Corrupt("the store for a snapshot is not empty".to_owned()));
         }
-        let batch = Batch::new(commit::FLUSH_BYTES);
-        Ok(Self { store, batch, blocks: 0, rows: 0, digest: 0 })
-    }
-
-    /// Like `new`, if no log shares the device.
-    pub(crate) fn alone(store: SledStore) -> Result<Self, StoreError> {
-        Ok(Self { batch: Batch::new(FLUSH_BYTES_ALONE), ..Self::new(store)? })
+        Ok(Self { store, batch: Batch::new(flush_bytes), blocks: 0, rows: 0, digest: 0 })
     }
 
     /// Writes a block.

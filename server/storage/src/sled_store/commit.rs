@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, StoreError, Table};
@@ -16,16 +15,13 @@ use super::keys::{self, Name};
 use super::long_ids::{stored_id, stored_row};
 use super::meta::{Covered, digest};
 use super::throttle::Throttle;
-use super::{SledStore, failed, garbage, items, verify};
+use super::{SledStore, failed, garbage, items, refused, verify};
 
-/// Number of bytes written between two flushes; small, so that one flush does not delay the log's syncs for long.
-pub(super) const FLUSH_BYTES: u64 = 1024 * 1024;
-
-/// Free bytes that must remain after a commit, because sled writes whole segments of 512 KiB and moves pages.
-const SPARE_BYTES: u64 = 16 * 1024 * 1024;
-
-/// sled rewrites leaves when it splits them, and moves them.
+/// sled rewrites leaves when it splits them, and with every tenth change.
 const WRITE_FACTOR: u64 = 3;
+
+/// The most bytes of pages that sled may move during one batch, to empty segments that are half dead.
+const MOVED_BYTES_MAX: u64 = 16 << 20;
 
 /// Everything that a commit will write, decided before anything is written.
 struct Plan {
@@ -59,9 +55,12 @@ pub(super) fn run(store: &SledStore, checkpoint: &Checkpoint) -> Result<(), Stor
 pub(super) fn seal(store: &SledStore, covered: Covered) -> Result<(), StoreError> {
     assert_no_blobs(store)?;
     let sequence = covered.meta.sequence;
+    // Everything that needs room comes before the meta, because a commit cannot be undone after it.
+    assert_room(store, 0)?;
+    store.device.prepare_witness(sequence).map_err(refused)?.sync_all().map_err(failed)?;
     write_record(store, &keys::meta(sequence), &covered.encode())?;
     sync(store)?;
-    store.device.witness(sequence).map_err(failed)?;
+    store.device.confirm_witness().map_err(failed)?;
     *store.covered.write().unwrap_or_else(PoisonError::into_inner) = Some(covered);
     store.unfinished.store(false, Ordering::Release);
     Ok(())
@@ -77,15 +76,18 @@ pub(super) fn records(store: &SledStore, checkpoint: &Checkpoint) -> Result<(), 
 fn records_locked(store: &SledStore, checkpoint: &Checkpoint) -> Result<Plan, StoreError> {
     if store.unfinished.load(Ordering::Acquire) {
         // Records that an earlier attempt wrote under the same sequence must not become part of this checkpoint.
+        assert_room(store, store.plan().flush_bytes())?;
         verify::drop_above(&store.tree, store.sequence(), Vec::new())?;
         sync(store)?;
         store.unfinished.store(false, Ordering::Release);
     }
     let plan = plan(store, checkpoint)?;
     let sequence = plan.covered.meta.sequence;
-    assert_room(store, plan.bytes())?;
+    if !(store.pace.options.room)(plan.bytes()) {
+        return Err(StoreError::NoSpace);
+    }
     store.unfinished.store(true, Ordering::Release);
-    let mut batch = Batch::new(FLUSH_BYTES);
+    let mut batch = Batch::new(store.plan().flush_bytes());
     for (name, payload) in &plan.records {
         batch.record(store, name, payload)?;
     }
@@ -97,28 +99,16 @@ fn records_locked(store: &SledStore, checkpoint: &Checkpoint) -> Result<Plan, St
     Ok(plan)
 }
 
+/// Allocates the room that sled may need for items of so many bytes.
 pub(super) fn assert_room(store: &SledStore, bytes: u64) -> Result<(), StoreError> {
-    let free = (store.options.free_bytes)().map_err(failed)?;
-    if free < bytes.saturating_mul(WRITE_FACTOR).saturating_add(SPARE_BYTES) {
-        return Err(StoreError::NoSpace);
-    }
-    Ok(())
+    let moved = (store.device.bytes().map_err(failed)? / 2).min(MOVED_BYTES_MAX);
+    store.device.reserve(&store.pace, WRITE_FACTOR * bytes + moved)
 }
 
 fn write_record(store: &SledStore, name: &[u8], payload: &[u8]) -> Result<(), StoreError> {
     for (key, value) in items::encode(name, payload) {
         store.tree.insert(key, value).map_err(failed)?;
     }
-    Ok(())
-}
-
-/// Flushes everything to the device, then pauses for as long, so that the log can use the device.
-pub(super) fn flush(store: &SledStore) -> Result<(), StoreError> {
-    let begin = Instant::now();
-    store.tree.flush().map_err(failed)?;
-    let took = begin.elapsed();
-    (store.options.flushed)(took);
-    store.rest(took);
     Ok(())
 }
 

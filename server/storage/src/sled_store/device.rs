@@ -7,16 +7,28 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write};
 use std::num::NonZeroU64;
-use std::os::unix::fs::MetadataExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+use std::time::Instant;
 
 use crc32c::crc32c;
-use rustix::fs::{Advice, fadvise};
+use kvd_core::checkpoint::StoreError;
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+
+use super::pace::Pace;
+use super::{failed, refused};
 
 const COMMITTED: &str = "COMMITTED";
+const NEXT_COMMITTED: &str = "COMMITTED.tmp";
+
+/// sled's file of segments.
+const DATA: &str = "db";
+
+/// Bytes of a file that are freed at once. A sync of the log may have to wait for it; twice as many bytes took ten
+/// milliseconds when measured.
+const LET_GO_BYTES: u64 = 2 << 20;
 
 /// Number of bytes read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -28,18 +40,72 @@ pub(crate) struct Device {
     data: File,
     /// Number of bytes, from the beginning of the data, that were already dropped from the system's cache.
     uncached: AtomicU64,
+    /// The offset up to which room is allocated for the data.
+    reserved: AtomicU64,
 }
 
 impl Device {
     /// Opens the files that sled has created.
     pub(crate) fn new(dir: &Path) -> io::Result<Self> {
-        let data = File::open(dir.join("db"))?;
+        let data = File::options().read(true).write(true).open(dir.join(DATA))?;
         Ok(Self {
             dir: dir.to_owned(),
             folder: File::open(dir)?,
             data,
             uncached: AtomicU64::new(0),
+            reserved: AtomicU64::new(0),
         })
+    }
+
+    /// Bytes of the data.
+    pub(crate) fn bytes(&self) -> io::Result<u64> {
+        Ok(self.data.metadata()?.len())
+    }
+
+    /// Allocates room behind the data for writes of so many bytes, so that a full device fails this call and not one of
+    /// sled. Where allocating holds nothing, as on ZFS, only the check of the free space is left.
+    pub(super) fn reserve(&self, pace: &Pace, bytes: u64) -> Result<(), StoreError> {
+        let begin = self.bytes().map_err(failed)?;
+        let end = begin + bytes + pace.plan().spare_bytes() / 2;
+        let missing = end.saturating_sub(self.reserved.load(Ordering::Relaxed).max(begin));
+        if missing > 0 && !(pace.options.room)(missing) {
+            return Err(StoreError::NoSpace);
+        }
+        // Always, because sled may have shortened the file, which gives up the room behind it.
+        match fallocate(&self.data, FallocateFlags::KEEP_SIZE, begin, end - begin) {
+            Err(rustix::io::Errno::OPNOTSUPP) => {}
+            result => {
+                result.map_err(|error| refused(error.into()))?;
+                self.reserved.fetch_max(end, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up the room behind the data. sled must write nothing meanwhile.
+    pub(crate) fn unreserve(&self) -> io::Result<()> {
+        self.reserved.store(0, Ordering::Relaxed);
+        self.data.set_len(self.bytes()?)
+    }
+
+    /// Puts the data in the place of another store's with the same checkpoint, in one step. Open files stay as they are.
+    pub(crate) fn replace(&mut self, old: &Self) -> io::Result<()> {
+        // sled's snapshots of its page table are only a shortcut, but they must belong to the data.
+        for entry in fs::read_dir(&old.dir)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with("snap.") {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        old.folder.sync_all()?;
+        fs::rename(self.dir.join(DATA), old.dir.join(DATA))?;
+        (self.dir, self.folder) = (old.dir.clone(), old.folder.try_clone()?);
+        self.folder.sync_all()
+    }
+
+    /// The file of the data, for [`let_go`].
+    pub(crate) fn data(&self) -> io::Result<File> {
+        self.data.try_clone()
     }
 
     /// Drops newly appended data from the system's cache. Data that is read later is cached again and stays.
@@ -69,11 +135,20 @@ impl Device {
 
     /// Durably records that a checkpoint is committed.
     pub(crate) fn witness(&self, sequence: u64) -> io::Result<()> {
-        let temporary = self.dir.join("COMMITTED.tmp");
-        let mut file = File::create(&temporary)?;
+        self.prepare_witness(sequence)?.sync_all()?;
+        self.confirm_witness()
+    }
+
+    /// The part of that which needs room. The caller syncs the file.
+    pub(crate) fn prepare_witness(&self, sequence: u64) -> io::Result<File> {
+        let mut file = File::create(self.dir.join(NEXT_COMMITTED))?;
         file.write_all(witness_text(sequence).as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, self.dir.join(COMMITTED))?;
+        Ok(file)
+    }
+
+    /// The rest.
+    pub(crate) fn confirm_witness(&self) -> io::Result<()> {
+        fs::rename(self.dir.join(NEXT_COMMITTED), self.dir.join(COMMITTED))?;
         self.folder.sync_all()
     }
 }
@@ -130,18 +205,32 @@ fn read_part(path: &Path, from: u64, bytes_max: u64) -> io::Result<()> {
     io::copy(&mut part, &mut io::sink()).map(drop)
 }
 
-/// Bytes that a directory's files occupy on the device.
-pub(crate) fn allocated_bytes(dir: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    for entry in fs::read_dir(dir)? {
-        match entry?.metadata() {
-            Ok(metadata) => bytes += metadata.blocks() * 512,
-            // sled replaces its snapshot files in the background.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
+/// Shortens a file little by little: a file system that frees gigabytes at once delays the log's syncs, most of all if it
+/// tells the device of free blocks (mounted with `discard`). A pause as long as each step follows it.
+pub(super) fn let_go(file: &File, pace: &Pace) -> io::Result<()> {
+    let mut bytes = file.metadata()?.len();
+    while bytes > LET_GO_BYTES {
+        bytes -= LET_GO_BYTES;
+        let began = Instant::now();
+        file.set_len(bytes)?;
+        // Otherwise the next sync of the log would wait for everything that was freed since the last one.
+        file.sync_all()?;
+        (pace.options.rest)(began.elapsed());
+    }
+    Ok(())
+}
+
+/// Deletes a folder in the same way.
+pub(super) fn remove(folder: &Path, pace: &Pace) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            remove(&entry.path(), pace)?;
+        } else {
+            let_go(&File::options().write(true).open(entry.path())?, pace)?;
         }
     }
-    Ok(bytes)
+    fs::remove_dir_all(folder)
 }
 
 #[cfg(test)]

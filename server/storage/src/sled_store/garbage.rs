@@ -11,7 +11,7 @@ use kvd_core::checkpoint::{BlockId, StoreError};
 
 use super::items::Assembly;
 use super::keys::{self, Name};
-use super::{SledStore, commit, dead_ranges, device, failed, items};
+use super::{SledStore, commit, dead_ranges, failed, items};
 
 /// Number of records to delete and marks to check with each commit, in addition to four for each record that the commit
 /// itself turned into garbage. Each mark is checked twice, so the collector catches up.
@@ -28,6 +28,9 @@ const CATCH_UP: usize = 16;
 /// Up to this amount, garbage is always deleted: such a small store is not worth rewriting.
 const HOPELESS_RECORDS: u64 = 20_000;
 
+/// Bytes that sled writes for a deletion.
+const DELETION_BYTES: u64 = 64;
+
 /// Number of records deleted while the lock shared with readers is held once.
 const HOLD: usize = 32;
 
@@ -43,12 +46,17 @@ pub(super) fn collect(store: &SledStore, durable: u64, fresh: usize) -> Result<(
     let was_mass = store.is_compacted.swap(is_mass, Ordering::Relaxed);
     // Leaves the garbage if the store is being rewritten without it, or will be soon, or may be once the compaction is
     // complete.
-    if is_mass || was_mass || store.changes().are_followed() || is_hopeless(store)? {
+    if is_mass || was_mass || store.changes().are_followed() || is_hopeless(store) {
         return Ok(());
     }
-    forget_older_metas(store, durable)?;
     let garbage = usize::try_from(store.garbage.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
     let mut left = STEP + 4 * fresh + garbage / CATCH_UP;
+    // A deletion is a write too, and the commit is durable by now. So without room, the garbage stays.
+    match commit::assert_room(store, DELETION_BYTES * left.min(2 * garbage + fresh) as u64) {
+        Err(StoreError::NoSpace) => return Ok(()),
+        other => other?,
+    }
+    forget_older_metas(store, durable)?;
     let marks = store.tree.scan_prefix([keys::GARBAGE]).take(left);
     for mark in marks.collect::<Result<Vec<_>, _>>().map_err(failed)? {
         left = left.saturating_sub(collect_one(store, &mark, durable, left)?);
@@ -56,20 +64,15 @@ pub(super) fn collect(store: &SledStore, durable: u64, fresh: usize) -> Result<(
             break;
         }
     }
-    commit::flush(store)
+    store.pace.flush(&store.tree)
 }
 
 /// Whether most of the store is garbage. Then deleting it record by record would rewrite most pages, and a new store
-/// costs less. If there is no room for a new store, deleting is the only way.
-fn is_hopeless(store: &SledStore) -> Result<bool, StoreError> {
+/// costs less.
+fn is_hopeless(store: &SledStore) -> bool {
     let covered = store.covered.read().unwrap_or_else(PoisonError::into_inner);
     let alive = covered.as_ref().map_or(0, |covered| covered.meta.blocks + covered.meta.rows);
-    drop(covered);
-    if store.garbage.load(Ordering::Relaxed) <= alive.max(HOPELESS_RECORDS) {
-        return Ok(false);
-    }
-    let size = device::allocated_bytes(&store.dir).map_err(failed)?;
-    Ok((store.options.free_bytes)().map_err(failed)? > size)
+    store.garbage.load(Ordering::Relaxed) > alive.max(HOPELESS_RECORDS)
 }
 
 /// Deletes some records covered by a mark, or the mark itself if no such record is left. Returns the amount of work.

@@ -21,7 +21,9 @@ use std::time::Duration;
 use kvd_core::checkpoint::StoreError;
 
 use super::device::{self, Device};
+use super::pace::Pace;
 use super::{SledStore, StoreOptions, failed, verify};
+use crate::fs::is_full;
 
 const MARKER: &str = "OPENING";
 
@@ -31,9 +33,6 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// Length of sled's cache; small, because blocks are cached by the reading side.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
-
-/// Free bytes that opening needs, because sled writes a snapshot of its page table.
-const OPEN_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Number of attempts to lock the store: sled's background threads may still hold the lock after it was closed in this
 /// process.
@@ -116,7 +115,8 @@ pub(super) fn attempt<T>(
     kvd_syncshim::link();
     let at = |error| io_error(dir, error);
     fs::create_dir_all(dir).map_err(at)?;
-    if (options.free_bytes)().map_err(at)? < OPEN_BYTES {
+    // sled writes a snapshot of its page table, and fills its last segment.
+    if !(options.room)((options.plan)().spare_bytes()) {
         return Err(OpenError::NoSpace);
     }
     device::read_through(dir).map_err(at)?;
@@ -171,7 +171,7 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
         Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(broken(error)),
         other => other.map_err(|error| io_error(dir, error))?,
     };
-    let tree = open_sled(dir)?;
+    let tree = open_sled(dir, CACHE_BYTES)?;
     if tree.tree_names().len() != 1 {
         return Err(broken("a second tree is there"));
     }
@@ -188,7 +188,7 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
         dir: dir.to_owned(),
         tree,
         device,
-        options,
+        pace: Pace::new(options),
         covered: RwLock::new(covered),
         dead_ranges: RwLock::new(dead_ranges),
         proof: Mutex::new(Some(proof)),
@@ -200,8 +200,6 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
         is_compacted: AtomicBool::new(false),
         unfinished: AtomicBool::new(false),
         failed: AtomicBool::new(false),
-        committing: AtomicU64::new(0),
-        hurried: AtomicU64::new(u64::MAX),
     })
 }
 
@@ -218,17 +216,15 @@ pub(super) fn prove(store: &SledStore) -> Result<(), OpenError> {
     Ok(())
 }
 
-fn open_sled(dir: &Path) -> Result<sled::Db, OpenError> {
-    let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
+pub(super) fn open_sled(dir: &Path, cache_bytes: u64) -> Result<sled::Db, OpenError> {
+    let config = sled::Config::new().path(dir).cache_capacity(cache_bytes).flush_every_ms(None);
     for _ in 0..LOCK_TRIES {
         match config.open() {
             Ok(tree) => return Ok(tree),
             Err(sled::Error::Io(error)) if error.to_string().contains("could not acquire lock") => {
                 thread::park_timeout(Duration::from_millis(1));
             }
-            Err(sled::Error::Io(error)) if error.kind() == io::ErrorKind::StorageFull => {
-                return Err(OpenError::NoSpace);
-            }
+            Err(sled::Error::Io(error)) if is_full(&error) => return Err(OpenError::NoSpace),
             Err(error) => return Err(refused(dir, failed(error))),
         }
     }
@@ -283,5 +279,15 @@ pub(super) fn refused(dir: &Path, error: StoreError) -> OpenError {
 }
 
 fn io_error(dir: &Path, error: io::Error) -> OpenError {
-    OpenError::Io { dir: dir.to_owned(), error }
+    if is_full(&error) { OpenError::NoSpace } else { OpenError::Io { dir: dir.to_owned(), error } }
+}
+
+impl From<OpenError> for StoreError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::NoSpace => Self::NoSpace,
+            OpenError::Broken { reason } => Self::Corrupt(reason),
+            other => Self::Failed(other.to_string()),
+        }
+    }
 }

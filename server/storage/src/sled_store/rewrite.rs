@@ -285,6 +285,7 @@ impl Rewrite {
             if is_dead {
                 // The record may still be in the batch.
                 batch.flush(&self.to)?;
+                commit::assert_room(&self.to, 0)?;
                 self.written.digest = self.written.digest.wrapping_sub(digest(&name));
                 for key in self.to.tree.scan_prefix(&name).keys() {
                     self.to.tree.remove(key.map_err(failed)?).map_err(failed)?;

@@ -6,9 +6,10 @@ use super::*;
 
 fn options() -> StoreOptions {
     StoreOptions {
-        flushed: Box::new(|_| {}),
-        rest: Box::new(|_| {}),
-        free_bytes: Box::new(|| Ok(u64::MAX)),
+        flushed: Arc::new(|_| {}),
+        rest: Arc::new(|_| {}),
+        room: Arc::new(|_| true),
+        plan: Arc::new(|| Plan::AMPLE),
     }
 }
 
@@ -43,7 +44,7 @@ fn garbage_goes_record_first_and_mark_later() {
 fn a_hurried_commit_makes_no_pauses_but_the_next_one_does() {
     let folder = tempfile::tempdir().unwrap();
     let (pause, pauses) = std::sync::mpsc::channel();
-    let rest = Box::new(move |length| pause.send(length).unwrap());
+    let rest = Arc::new(move |length| pause.send(length).unwrap());
     let store = SledStore::open(folder.path(), StoreOptions { rest, ..options() }).unwrap();
     store.hurry(1);
     store.commit(&checkpoint(1).block(2, "two").blocks(1).build()).unwrap();

@@ -38,7 +38,7 @@ impl<'a> Throttle<'a> {
         }
         let rest = self.left.min(REST * worked);
         self.left -= rest;
-        self.store.rest(rest);
+        self.store.pace.rest(rest);
         self.since = Instant::now();
     }
 }

@@ -17,6 +17,8 @@ pub struct Usage {
     pub file_bytes: u64,
     /// Bytes of the live blocks in them.
     pub live_bytes: u64,
+    /// Bytes of the dead ones.
+    pub dead_bytes: u64,
     /// Number of large blocks that are still in the inner store.
     pub unconverted: usize,
 }
@@ -140,6 +142,7 @@ impl Catalog {
         Usage {
             file_bytes: self.files.values().map(|named| named.file.bytes()).sum(),
             live_bytes: self.files.values().map(|named| named.live_bytes).sum(),
+            dead_bytes: self.files.values().map(|it| it.file.block_bytes() - it.live_bytes).sum(),
             unconverted: self.inside.len(),
         }
     }

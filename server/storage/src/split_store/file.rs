@@ -21,7 +21,7 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_core::mvcc::LargeBlock;
 
 use super::failed;
-use crate::fs::{Disk, DiskFile, OpenMode};
+use crate::fs::{Disk, DiskFile, OpenMode, is_full};
 
 /// The directory of these files, in the state's directory.
 pub const FOLDER: &str = "values";
@@ -87,7 +87,7 @@ pub(super) struct Indexed {
     pub(super) dead: Dead,
 }
 
-/// An open file. It stays readable when its directory is replaced.
+/// An open file.
 pub(super) struct ValueFile {
     pub(super) number: u64,
     handle: Arc<dyn DiskFile>,
@@ -337,8 +337,5 @@ fn unreadable(number: u64, error: &io::Error) -> StoreError {
 
 /// The error of a write. Unlike a sync, it may be tried again once there is free space.
 fn refused(error: io::Error) -> StoreError {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StoreError::NoSpace,
-        _ => failed(error),
-    }
+    if is_full(&error) { StoreError::NoSpace } else { failed(error) }
 }

@@ -5,17 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Meta, StoreError};
 
-use super::FILE_BYTES;
 use super::catalog::inner_meta;
-use super::file::{Indexed, SYNC_BYTES, ValueFile};
+use super::file::{Indexed, ValueFile};
 use crate::fs::Disk;
-
-/// Bytes that must stay free beside a new file, because the log shares the device.
-const SPARE_BYTES: u64 = 16 << 20;
+use crate::space::Plan;
 
 /// The files of a new state.
 pub struct Filling {
     disk: Arc<dyn Disk>,
+    plan: Plan,
     sync_bytes: usize,
     waiting: Vec<(BlockId, Bytes)>,
     waiting_bytes: u64,
@@ -24,15 +22,11 @@ pub struct Filling {
 }
 
 impl Filling {
-    /// Fills the directory of a state that has no files yet.
-    pub fn new(disk: Arc<dyn Disk>) -> Self {
+    /// Fills the directory of a state that has no files yet, with a sync after so many bytes.
+    pub fn new(disk: Arc<dyn Disk>, plan: Plan, sync_bytes: u64) -> Self {
         let (waiting, rows) = (Vec::new(), Vec::new());
-        Self { disk, sync_bytes: SYNC_BYTES, waiting, waiting_bytes: 0, blocks: 0, rows }
-    }
-
-    /// Like `new`, if no log waits for the device.
-    pub(crate) fn alone(disk: Arc<dyn Disk>) -> Self {
-        Self { sync_bytes: 8 * SYNC_BYTES, ..Self::new(disk) }
+        let sync_bytes = usize::try_from(sync_bytes).unwrap_or(usize::MAX);
+        Self { disk, plan, sync_bytes, waiting, waiting_bytes: 0, blocks: 0, rows }
     }
 
     /// Adds a [large block](kvd_core::mvcc::LargeBlock::is_one).
@@ -40,7 +34,7 @@ impl Filling {
         // A slice would keep a whole chunk of the stream in memory.
         self.waiting.push((id, Bytes::copy_from_slice(block)));
         self.waiting_bytes += block.len() as u64;
-        if self.waiting_bytes >= FILE_BYTES { self.write() } else { Ok(()) }
+        if self.waiting_bytes >= self.plan.value_file_bytes() { self.write() } else { Ok(()) }
     }
 
     /// Makes all files durable. Returns the inner store's meta, and the ids and contents of its rows in
@@ -53,7 +47,8 @@ impl Filling {
     }
 
     fn write(&mut self) -> Result<(), StoreError> {
-        let needed = 2 * std::mem::take(&mut self.waiting_bytes) + SPARE_BYTES;
+        // The log shares the device.
+        let needed = std::mem::take(&mut self.waiting_bytes) + self.plan.spare_bytes();
         if self.disk.free_bytes().map_err(super::failed)? < needed {
             return Err(StoreError::NoSpace);
         }

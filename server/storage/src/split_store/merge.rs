@@ -1,6 +1,6 @@
 //! Upkeep of the files: merges them, moves large blocks out of the inner store, and deletes files without a row.
 //!
-//! A file is copied for its garbage only if a quarter of it is dead, so freeing a byte costs at most three, whatever
+//! A file is copied for its garbage only if a fixed share of it is dead, so the cost of freeing a byte does not depend on
 //! the size of the store. Small files are merged with their like, so that neighbouring keys come to lie together.
 //! One thread at a time may call these functions.
 
@@ -13,30 +13,46 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore as _, StoreError};
 
 use super::catalog::Named;
-use super::{FILE_BYTES, SplitStore, failed, file};
+use super::{SplitStore, failed, file};
 use crate::fs::OpenMode;
-
-/// Files with fewer live bytes are small. A full checkpoint of values that do not compress has more, and is never copied
-/// for its size.
-const SMALL_BYTES: u64 = FILE_BYTES / 8;
+use crate::space::Plan;
 
 /// Number of small files of about the same size that are merged. A value is copied once for each such factor by which
 /// its file grows.
 const FAN_IN: u64 = 8;
 
-/// Free bytes that a merge leaves for the log, and for the checkpoint without which it frees nothing.
-const SPARE_BYTES: u64 = 64 << 20;
-
 /// Bytes of a file that are freed at once, because the log's next sync may have to wait for that.
 const DELETE_BYTES: u64 = 2 << 20;
 
+/// How hard a member tries to free space.
+#[derive(Clone, Copy, Debug)]
+pub struct Effort {
+    /// The sizes of files.
+    pub plan: Plan,
+    /// The most bytes of a copy.
+    pub room_bytes: u64,
+    /// A part is copied if one in so many of its bytes is dead.
+    pub dead_one_in: u64,
+}
+
+impl Effort {
+    /// For a large volume. Freeing a byte copies at most three.
+    pub const USUAL: Self = Self { plan: Plan::AMPLE, room_bytes: u64::MAX, dead_one_in: 4 };
+
+    /// Whether a part with so many bytes, in all and alive, has enough garbage.
+    #[must_use]
+    pub fn is_sparse(self, bytes: u64, live_bytes: u64) -> bool {
+        self.dead_one_in * bytes.saturating_sub(live_bytes) >= bytes
+    }
+}
+
 impl SplitStore {
     /// Writes one merged file, if that is worth it. Returns whether one waits for the next commit.
-    pub fn merge(&self) -> Result<bool, StoreError> {
+    pub fn merge(&self, effort: Effort) -> Result<bool, StoreError> {
         if self.catalog().staged.is_some() {
             return Ok(true);
         }
-        let merged = self.blocks_to_merge().and_then(|blocks| self.write(blocks));
+        let merged = self.blocks_to_merge(effort).and_then(|blocks| self.write(blocks));
         if matches!(merged, Err(StoreError::Corrupt(_))) {
             self.set_suspect(true)?;
         }
@@ -55,7 +71,7 @@ impl SplitStore {
             .find(|(_, file)| file.strong_count() == 0)
             .map(|(number, _)| *number);
         let Some(number) = unused else { return Ok(false) };
-        let (disk, path) = (self.disk(), file::path(number));
+        let (disk, path) = (&self.disk, file::path(number));
         let shorten = || {
             let file = disk.open(&path, OpenMode::Write)?;
             match file.len()?.saturating_sub(DELETE_BYTES) {
@@ -71,20 +87,19 @@ impl SplitStore {
         Ok(true)
     }
 
-    fn blocks_to_merge(&self) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
-        // Outlines can take nearly as much space as blocks that compress well.
-        let room = self.disk().free_bytes().map_err(failed)?.saturating_sub(SPARE_BYTES) / 2;
+    fn blocks_to_merge(&self, effort: Effort) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
         let catalog = self.catalog();
-        let sizes = catalog.files.iter().map(|(number, named)| Size {
+        // Outlines can take nearly as much space as blocks that compress well, so they count in proportion.
+        let sizes = catalog.files.iter().map(|(number, Named { file, live_bytes, .. })| Size {
             number: *number,
-            bytes: named.file.block_bytes(),
-            live: named.live_bytes,
+            bytes: file.bytes(),
+            live: file.bytes() * live_bytes / file.block_bytes().max(1),
         });
-        let chosen = choose(sizes.collect(), room);
+        let chosen = choose(sizes.collect(), effort);
         let files: Vec<Named> = chosen.iter().map(|number| catalog.files[number].clone()).collect();
         let converts = files.is_empty() && self.converts.load(Ordering::Relaxed);
         let inside = catalog.inside.iter().map(|(id, bytes)| (*id, *bytes));
-        let inside = fitting(inside, if converts { room } else { 0 });
+        let inside = if converts { fitting(inside, effort) } else { Vec::new() };
         drop(catalog);
 
         let read = inside.iter().zip(self.inner.some_blocks(&inside)?);
@@ -99,7 +114,7 @@ impl SplitStore {
     }
 }
 
-/// The bytes of all blocks of a file, and of those that are alive.
+/// The bytes of a file, and of its live part.
 #[derive(Clone, Copy)]
 struct Size {
     number: u64,
@@ -107,30 +122,32 @@ struct Size {
     live: u64,
 }
 
-/// The files to merge next, with at most `room` live bytes.
-fn choose(mut files: Vec<Size>, room: u64) -> Vec<u64> {
+/// The files to merge next.
+fn choose(mut files: Vec<Size>, effort: Effort) -> Vec<u64> {
     // If space is short, the cheapest copies make room for the others.
     files.sort_by_key(|file| file.live);
-    let sparse = files.iter().filter(|file| 4 * file.live <= 3 * file.bytes);
-    let sparse = fitting(sparse.map(|file| (file.number, file.live)), room);
+    let sparse = files.iter().filter(|file| effort.is_sparse(file.bytes, file.live));
+    let sparse = fitting(sparse.map(|file| (file.number, file.live)), effort);
     if !sparse.is_empty() {
         return sparse;
     }
+    // A full checkpoint of values that do not compress has more, and is never copied for its size.
+    let small_bytes = effort.plan.value_file_bytes() / FAN_IN;
     let mut classes: BTreeMap<u32, Vec<(u64, u64)>> = BTreeMap::new();
-    for file in files.iter().filter(|file| file.live < SMALL_BYTES) {
-        let class = (SMALL_BYTES / file.live.max(1)).ilog(FAN_IN);
+    for file in files.iter().filter(|file| file.live < small_bytes) {
+        let class = (small_bytes / file.live.max(1)).ilog(FAN_IN);
         classes.entry(class).or_default().push((file.number, file.live));
     }
-    let mut merges = classes.into_values().rev().map(|class| fitting(class, room));
+    let mut merges = classes.into_values().rev().map(|class| fitting(class, effort));
     merges.find(|merge| merge.len() as u64 >= FAN_IN).unwrap_or_default()
 }
 
 /// The first of these items, each with its bytes, that fit into one file and into the free space.
-fn fitting<T>(items: impl IntoIterator<Item = (T, u64)>, room: u64) -> Vec<T> {
+fn fitting<T>(items: impl IntoIterator<Item = (T, u64)>, effort: Effort) -> Vec<T> {
     let mut sum = 0;
     let fits = |(_, bytes): &(T, u64)| {
         sum += bytes;
-        sum <= room && (sum <= FILE_BYTES || sum == *bytes)
+        sum <= effort.room_bytes && (sum <= effort.plan.value_file_bytes() || sum == *bytes)
     };
     items.into_iter().take_while(fits).map(|(item, _)| item).collect()
 }
@@ -146,7 +163,10 @@ mod tests {
             bytes: bytes << 10,
             live: live << 10,
         };
-        choose((0..).zip(files).map(size).collect(), room_kib << 10)
+        choose(
+            (0..).zip(files).map(size).collect(),
+            Effort { room_bytes: room_kib << 10, ..Effort::USUAL },
+        )
     }
 
     #[test]

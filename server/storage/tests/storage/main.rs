@@ -12,3 +12,4 @@ mod store_datadir;
 mod store_life;
 mod store_memory;
 mod store_rewrite;
+mod store_shards;

@@ -2,15 +2,18 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use kvd_storage::sled_store::{OpenError, SledStore, StoreOptions};
+use kvd_storage::space::Plan;
 
 /// Options that never pause and never run out of space.
 pub(crate) fn options() -> StoreOptions {
     StoreOptions {
-        flushed: Box::new(|_| {}),
-        rest: Box::new(|_| {}),
-        free_bytes: Box::new(|| Ok(u64::MAX)),
+        flushed: Arc::new(|_| {}),
+        rest: Arc::new(|_| {}),
+        room: Arc::new(|_| true),
+        plan: Arc::new(|| Plan::AMPLE),
     }
 }
 

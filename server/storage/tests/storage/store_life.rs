@@ -125,16 +125,15 @@ fn a_full_device_is_seen_before_sled_sees_it() {
     let folder = tempfile::tempdir().unwrap();
     let free = Arc::new(AtomicU64::new(1 << 40));
     let options = StoreOptions {
-        flushed: Box::new(|_| {}),
-        rest: Box::new(|_| {}),
-        free_bytes: Box::new({
+        room: Arc::new({
             let free = Arc::clone(&free);
-            move || Ok(free.load(Ordering::Relaxed))
+            move |bytes| bytes <= free.load(Ordering::Relaxed)
         }),
+        ..options()
     };
     let store = SledStore::open(&folder.path().join("state-1"), options).unwrap();
     let checkpoint = checkpoint(1).block(2, vec![1; 100_000]).blocks(1).build();
-    free.store(1 << 20, Ordering::Relaxed);
+    free.store(200_000, Ordering::Relaxed);
     assert!(matches!(store.commit(&checkpoint), Err(StoreError::NoSpace)));
     assert_eq!(store.meta().unwrap(), None);
     free.store(1 << 40, Ordering::Relaxed);
@@ -149,17 +148,17 @@ fn a_commit_that_ran_out_of_room_leaves_nothing_behind() {
     let dir = folder.path().join("state-1");
     let flushes = Arc::new(AtomicU64::new(0));
     let options = StoreOptions {
-        flushed: Box::new({
+        flushed: Arc::new({
             let flushes = Arc::clone(&flushes);
             move |_| {
                 flushes.fetch_add(1, Ordering::Relaxed);
             }
         }),
-        rest: Box::new(|_| {}),
-        free_bytes: Box::new({
+        room: Arc::new({
             let flushes = Arc::clone(&flushes);
-            move || Ok(if flushes.load(Ordering::Relaxed) == 1 { 0 } else { u64::MAX })
+            move |_| flushes.load(Ordering::Relaxed) != 1
         }),
+        ..options()
     };
     let store = SledStore::open(&dir, options).unwrap();
     let first = checkpoint(1)
@@ -258,13 +257,17 @@ fn readers_see_whole_checkpoints_while_one_is_written() {
     });
 }
 
+fn receive(store: SledStore) -> Result<Receiver, StoreError> {
+    Receiver::new(store, Arc::new(|| Ok(false)))
+}
+
 #[test]
 fn a_received_snapshot_counts_when_it_is_whole() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().join("state-2");
     let meta = checkpoint(9).blocks(300).rows(2).build().meta;
     let fill = |dir: &Path, blocks: i64| {
-        let mut receiver = Receiver::new(open(dir).unwrap()).unwrap();
+        let mut receiver = receive(open(dir).unwrap()).unwrap();
         for main in 0..blocks {
             receiver.put_block(block_id(main, 4), &Bytes::from(vec![7; 9000])).unwrap();
         }
@@ -281,13 +284,13 @@ fn a_received_snapshot_counts_when_it_is_whole() {
     let store = open(&killed).unwrap();
     assert_eq!(content(&store).unwrap(), received);
     store.commit(&checkpoint(10).blocks(300).rows(1).delete(Table::Lease, "7").build()).unwrap();
-    assert!(Receiver::new(store).is_err(), "only an empty store takes a snapshot");
+    assert!(receive(store).is_err(), "only an empty store takes a snapshot");
 
     let short = fill(&folder.path().join("short"), 299).finish(meta.clone());
     assert!(matches!(short, Err(StoreError::Corrupt(_))));
     let mut twice = fill(&folder.path().join("twice"), 299);
-    twice.put_block(block_id(5, 4), &Bytes::from("again")).unwrap();
-    assert!(matches!(twice.finish(meta.clone()), Err(StoreError::Corrupt(_))));
+    let again = twice.put_block(block_id(5, 4), &Bytes::from("again"));
+    assert!(matches!(again, Err(StoreError::Corrupt(_))));
     let mut later = fill(&folder.path().join("later"), 299);
     later.put_block(block_id(5, 10), &Bytes::from("of a later checkpoint")).unwrap();
     assert!(matches!(later.finish(meta), Err(StoreError::Corrupt(_))));
@@ -313,7 +316,7 @@ fn two_stores_are_open_at_once() {
 #[test]
 fn rows_with_ids_of_any_length_are_stored() {
     let folder = tempfile::tempdir().unwrap();
-    let rows = |store: &SledStore| {
+    let rows = |store: &dyn CheckpointStore| {
         let mut rows = BTreeMap::new();
         let mut visit = |_table, id: Bytes, row: Bytes| {
             rows.insert(id.len(), (id, row));
@@ -335,7 +338,7 @@ fn rows_with_ids_of_any_length_are_stored() {
     let expected = [(a, "old"), (b, "old"), (c, "new")].map(|(id, row)| (id, Bytes::from(row)));
     assert!(rows(&store) == expected);
 
-    let mut receiver = Receiver::new(open(&folder.path().join("state-2")).unwrap()).unwrap();
+    let mut receiver = receive(open(&folder.path().join("state-2")).unwrap()).unwrap();
     expected.iter().for_each(|(id, row)| receiver.put_row(Table::Auth, id, row).unwrap());
     assert!(rows(&receiver.finish(second.meta).unwrap()) == expected);
 }

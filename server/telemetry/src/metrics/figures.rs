@@ -24,7 +24,9 @@ pub struct Figures {
     pub quota_bytes: Gauge,
     /// 1 while more than 80 % of the quota is used.
     pub quota_nearly_used: Gauge,
-    /// 1 while writes that add data are refused because of little disk space.
+    /// Bytes of the data directory on disk.
+    pub disk_used_bytes: Gauge,
+    /// 1 while this member, or a quorum, has no room for writes that add data.
     pub disk_nearly_full: Gauge,
     /// 1 while the member's health checks fail because of its disk or its links.
     pub sick: Gauge,

@@ -225,7 +225,7 @@ impl Metrics {
             ),
             (
                 "kvd_disk_nearly_full",
-                "Whether the disk has so little free space that this member refuses writes that add data",
+                "Whether this member, or a quorum, has no disk space for writes that add data",
                 &self.figures.disk_nearly_full,
             ),
         ];
@@ -246,8 +246,13 @@ impl Metrics {
         let gauges = [
             (
                 "etcd_mvcc_db_total_size_in_bytes",
-                "Bytes that the store takes on the device",
+                "Bytes in use, and those that a defragmentation would free",
                 &self.figures.db_bytes,
+            ),
+            (
+                "kvd_disk_used_bytes",
+                "Bytes that the data directory takes on disk",
+                &self.figures.disk_used_bytes,
             ),
             (
                 "etcd_mvcc_db_total_size_in_use_in_bytes",

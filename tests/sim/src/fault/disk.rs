@@ -69,7 +69,7 @@ impl Nemesis {
             }
             Fault::Full => {
                 self.coverage.count("full disks");
-                self.machines[member].fill_disk(self.rng.random_range(0..(512 << 10)));
+                self.machines[member].fill_disk(self.rng.random_range(0..(1 << 20)));
                 self.ends.push((until, End::EmptyDisk(member)));
             }
             Fault::Rot => self.damage_log(sim, member, now_ms),

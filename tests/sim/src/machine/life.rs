@@ -21,7 +21,7 @@ use kvd_net::listen::{self, ConnectionLimits, Endpoint, Guard, Port};
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::datadir::DataDir;
 use kvd_storage::fs::Disk;
-use kvd_storage::space::{Level, SpaceWatch, Thresholds};
+use kvd_storage::space::{Level, SpaceWatch};
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
 use kvd_tls::{Acceptor, Connector};
@@ -37,8 +37,8 @@ const PEER_PORT: u16 = 2380;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(7);
 
-/// Size of a log segment: small, so that many are started and recycled.
-const SEGMENT_BYTES: u64 = 64 << 10;
+/// The smallest size in the plan for a device: small, so that many segments are started and recycled.
+const GRAIN_BYTES: u64 = 32 << 10;
 
 /// How often a member checks the free space of its device.
 const SPACE_POLL: Duration = Duration::from_millis(100);
@@ -191,7 +191,7 @@ impl Machine {
                 &initial,
                 &mut data_dir,
                 None,
-                SEGMENT_BYTES,
+                GRAIN_BYTES,
                 incarnation,
             )
             .await
@@ -251,8 +251,7 @@ impl Machine {
         let mut random = StdRng::seed_from_u64(seed);
         let (slow, stalled) = (Arc::clone(&self.state), Arc::clone(&self.state));
         let disk = Arc::clone(data_dir.disk());
-        let (room, space) = watch_space(&disk)?;
-        let (measured, paused) = (Arc::clone(&room), self.clone());
+        let ((volume, levels), paused) = (watch_space(&disk)?, self.clone());
         let world = World {
             clients: tokio::runtime::Handle::current(),
             traces: Traces::default(),
@@ -264,12 +263,10 @@ impl Machine {
             sync_delay: Arc::new(move || sync_delay(&slow)),
             checkpoint_delay: Arc::new(move || checkpoint_delay(&stalled)),
             pause: Arc::new(move || paused.state().paused_until.saturating_sub(now())),
-            segment_bytes: SEGMENT_BYTES,
             markers: data_dir.markers(),
             stores: Arc::new(state.stores.clone()),
-            space,
-            free_bytes: Arc::new(move || measured.free_bytes()),
-            room: Arc::new(move |bytes| room.make_room(bytes).unwrap_or(false)),
+            volume,
+            levels,
             random: Arc::new(Mutex::new(move || random.random())),
             fatal: fatal.clone(),
             shutdown: shutdown.clone(),
@@ -280,17 +277,16 @@ impl Machine {
 
 /// Checks the free space of the device periodically, like a server.
 fn watch_space(disk: &Arc<dyn Disk>) -> std::io::Result<(Arc<SpaceWatch>, watch::Receiver<Level>)> {
-    let thresholds = Thresholds { low_bytes: 6 * SEGMENT_BYTES, critical_bytes: 3 * SEGMENT_BYTES };
-    let space = SpaceWatch::new(Arc::clone(disk), "ballast".into(), thresholds, SPACE_POLL)?;
-    let space = Arc::new(space);
-    let (levels, receiver) = watch::channel(space.level());
+    let space = Arc::new(SpaceWatch::new(GRAIN_BYTES, Arc::clone(disk), "ballast".into(), None)?);
+    space.make_room_for_start()?;
+    let (levels, receiver) = watch::channel(Level::Plenty);
     let polled = Arc::clone(&space);
     tokio::spawn(async move {
-        let started = tokio::time::Instant::now();
         loop {
-            if let Ok(Some(level)) = polled.poll(started.elapsed()) {
+            let _as_before = polled.measure();
+            let level = polled.room().level;
+            if levels.send_if_modified(|before| std::mem::replace(before, level) != level) {
                 tracing::info!(?level, "room on the device");
-                levels.send_replace(level);
             }
             tokio::time::sleep(SPACE_POLL).await;
         }

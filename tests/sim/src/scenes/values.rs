@@ -20,7 +20,7 @@ use kvd_core::state::{CompactProgress, Options, State};
 use kvd_core::view::{Access, ReadError};
 use kvd_kit::settings;
 use kvd_storage::fs::{Disk as _, Operation, SimDisk};
-use kvd_storage::split_store::{FOLDER, SplitStore};
+use kvd_storage::split_store::{Effort, FOLDER, SplitStore};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -95,7 +95,7 @@ impl Member {
 
     fn settle(&mut self) -> Result<(), StoreError> {
         self.checkpoint()?;
-        while self.store.merge()? {
+        while self.store.merge(Effort::USUAL)? {
             self.checkpoint()?;
         }
         while self.store.delete_some()? {}
@@ -187,7 +187,7 @@ fn step(
         18..21 => member.apply(delete(rng.random_range(0..24))),
         21..24 => member.compact(),
         24..29 => member.checkpoint()?,
-        29..33 => drop(member.store.merge()?),
+        29..33 => drop(member.store.merge(Effort::USUAL)?),
         33 => drop(member.store.delete_some()?),
         34 if compressor.is_some() => member.store.begin_conversion(),
         35 => {

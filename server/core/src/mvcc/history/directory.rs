@@ -65,12 +65,6 @@ impl Slot {
     pub(super) fn living(&self) -> u32 {
         u32::from(self.records) - self.dead.count_ones()
     }
-
-    /// Whether at least a quarter of its records is dead. Then packing it again is worth a write: for each record
-    /// written again, at most three dead ones stay on disk for longer.
-    pub(super) fn is_sparse(&self) -> bool {
-        4 * self.dead.count_ones() >= u32::from(self.records)
-    }
 }
 
 #[derive(Debug, Default)]

@@ -1,5 +1,6 @@
 //! Packs sparse blocks again, without the records that compaction removed. Otherwise their space would hardly ever be
-//! freed, because few blocks lose all their records at once.
+//! freed, because few blocks lose all their records at once. The same step moves blocks out of a part of the store that
+//! is to be deleted.
 //!
 //! ```text
 //!   directory:  [2.0 ††a†] [6.0 †††††] [11.0 b†††] [15.0 c]      before
@@ -19,9 +20,37 @@ use super::{History, Parts, ReadError};
 use crate::checkpoint::BlockId;
 use crate::ids::ChangeId;
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, MERGE_BLOCKS_MAX, MERGE_RECORDS_MAX};
-use crate::mvcc::block::Block;
+use crate::mvcc::block::{Block, room_for};
 use crate::mvcc::record::Record;
 use crate::outcome::Fatal;
+
+/// Slots that are copied under one hold of the lock, for which the writer may have to wait.
+const PAGE_SLOTS: usize = 1024;
+
+/// A block with live records.
+#[derive(Clone, Copy, Debug)]
+pub struct BlockUse {
+    /// Its id.
+    pub id: BlockId,
+    /// Number of its records.
+    pub records: u32,
+    /// Number of those that compaction has removed.
+    pub dead: u32,
+}
+
+impl BlockUse {
+    fn of(slot: &Slot) -> Option<Self> {
+        let (records, dead) = (slot.records.into(), slot.dead.count_ones());
+        (!slot.is_dead()).then_some(Self { id: slot.id, records, dead })
+    }
+
+    /// Whether at least a quarter of its records is dead. Then packing it again is worth a write: for each dead record,
+    /// at most three are written again.
+    #[must_use]
+    pub fn is_sparse(self) -> bool {
+        4 * self.dead >= self.records
+    }
+}
 
 /// Neighbouring blocks that will be packed again, with their content.
 #[derive(Debug)]
@@ -39,14 +68,43 @@ impl Sparse {
 }
 
 impl History {
-    /// The next neighbouring blocks after that change with many dead records; `None` if there are no more. Reads them
+    /// Visits all blocks with live records.
+    pub(crate) fn each_block(&self, visit: &mut dyn FnMut(BlockUse)) {
+        self.slots_after(None).filter_map(|slot| BlockUse::of(&slot)).for_each(visit);
+    }
+
+    fn slots_after(&self, mut after: Option<ChangeId>) -> impl Iterator<Item = Slot> {
+        let pages = std::iter::from_fn(move || {
+            let page = self.parts().page_after(after);
+            after = Some(page.last()?.id.first);
+            Some(page)
+        });
+        pages.flatten()
+    }
+
+    /// The next neighbouring blocks after that change that `is_wanted` picks; `None` if there are no more. Reads them
     /// from the store.
     pub(crate) fn sparse_after(
         &self,
         after: Option<ChangeId>,
+        is_wanted: &dyn Fn(BlockUse) -> bool,
     ) -> Result<Option<Sparse>, ReadError> {
-        let slots = self.parts().sparse_run(after);
-        let Some(last) = slots.last().map(|slot| slot.id.first) else { return Ok(None) };
+        let is_stored = |id: BlockId| !self.parts().sealed.contains_key(&id.first);
+        let is_picked =
+            |slot: &Slot| BlockUse::of(slot).is_some_and(is_wanted) && is_stored(slot.id);
+        let mut living = 0;
+        let run =
+            self.slots_after(after).skip_while(|slot| !is_picked(slot)).take(MERGE_BLOCKS_MAX);
+        let slots: Vec<Slot> = run
+            .take_while(|slot| {
+                living += slot.living();
+                living <= MERGE_RECORDS_MAX && (slot.is_dead() || is_picked(slot))
+            })
+            .collect();
+        let Some(last) = slots.iter().rfind(|slot| slot.records > 0).map(|slot| slot.id.first)
+        else {
+            return Ok(None);
+        };
         let mut blocks = VecDeque::with_capacity(slots.len());
         for slot in slots {
             let block = if slot.is_dead() { None } else { self.read(slot.id)? };
@@ -78,22 +136,13 @@ impl History {
 }
 
 impl Parts {
-    /// Neighbouring blocks, starting with the first sparse one after that change.
-    fn sparse_run(&self, after: Option<ChangeId>) -> Vec<Slot> {
+    /// Some slots after that change. Empty slots stay with the block whose first change they share.
+    fn page_after(&self, after: Option<ChangeId>) -> Vec<Slot> {
         let slots = self.directory.slots();
-        let from = after.map_or(0, |after| self.directory.position(after).map_or(0, |at| at + 1));
-        let is_sparse =
-            |slot: &&Slot| slot.is_sparse() && !self.sealed.contains_key(&slot.id.first);
-        let begin = slots[from..].iter().position(|slot| is_sparse(&slot) && !slot.is_dead());
-        let Some(begin) = begin.map(|begin| from + begin) else { return Vec::new() };
-        let mut living = 0;
-        let run = slots[begin..].iter().take(MERGE_BLOCKS_MAX).take_while(is_sparse);
-        run.take_while(|slot| {
-            living += slot.living();
-            living <= MERGE_RECORDS_MAX
-        })
-        .copied()
-        .collect()
+        let end_of = |change| self.directory.position(change).map_or(0, |at| at + 1);
+        let from = after.map_or(0, end_of);
+        let to = slots.get(from + PAGE_SLOTS).map_or(slots.len(), |slot| end_of(slot.id.first));
+        slots[from..to].to_vec()
     }
 
     /// The live records of the blocks from that position on, as long as they are still neighbours, and the position
@@ -125,7 +174,9 @@ impl Parts {
     /// Packs records into as few blocks as possible, which replace the old ones.
     fn replace(&mut self, old: Range<usize>, records: &[Record], moved: &mut Vec<(Record, u8)>) {
         let mut new = Vec::new();
-        for records in pack(records) {
+        // Large values keep blocks of their own, unless an earlier release has packed them more tightly.
+        let packs = Some(pack(records, room_for)).filter(|packs| packs.len() <= old.len());
+        for records in packs.unwrap_or_else(|| pack(records, |record| record.bytes.len())) {
             let block = Block::seal(records);
             moved.extend(block.records().iter().cloned().zip(0..));
             new.push(self.hold(block, None));
@@ -135,10 +186,10 @@ impl Parts {
 }
 
 /// Divides records into as few blocks as possible: each takes all that fit.
-fn pack(records: &[Record]) -> Vec<&[Record]> {
+fn pack(records: &[Record], bytes_of: fn(&Record) -> usize) -> Vec<&[Record]> {
     let (mut packs, mut begin, mut bytes) = (Vec::new(), 0, 0);
     for (at, record) in records.iter().enumerate() {
-        let len = record.bytes.len();
+        let len = bytes_of(record);
         let is_full = at - begin == BLOCK_RECORDS_MAX || bytes + len > BLOCK_BYTES_MAX;
         if at > begin && is_full {
             packs.push(&records[begin..at]);

@@ -53,8 +53,11 @@ impl Member {
             Step::Sweep { keys_max, .. } => self.sweep(*keys_max).map(|_| ()),
             Step::Gather { .. } => {
                 let after = self.sparse.as_ref().map(Sparse::last);
-                self.sparse =
-                    self.state.view().sparse_after(after).map_err(|error| error.to_string())?;
+                self.sparse = self
+                    .state
+                    .view()
+                    .sparse_after(after, &|it| it.is_sparse())
+                    .map_err(|error| error.to_string())?;
                 Ok(())
             }
             Step::Merge { .. } => match self.sparse.take() {

@@ -58,8 +58,18 @@ impl Stores for Busy {
         self.stores.live()
     }
 
-    fn renew(&self, needed_bytes: u64, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
-        self.stores.renew(needed_bytes, turn)
+    fn sled(&self) -> Option<Arc<kvd_storage::sled_store::ShardedStore>> {
+        self.stores.sled()
+    }
+
+    fn allow_shards(&self) {}
+
+    fn supersede(&self) -> Result<(), StoreError> {
+        self.stores.supersede()
+    }
+
+    fn renew(&self, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
+        self.stores.renew(turn)
     }
 
     fn take_back(&self) -> Result<Option<State>, StoreError> {
@@ -113,7 +123,7 @@ async fn a_received_state_is_not_live_before_the_log_is_durable() {
     let threads = Threads::Simulated;
     let stores = MemStores::new();
     let (durable, _noted) = mpsc::channel(4);
-    let room = Arc::new(|_bytes| true);
+    let room = kvd_storage::space::SpaceWatch::for_tests();
     let delay = Arc::new(Duration::default);
     let lane =
         CheckpointLane::new(threads, delay, Arc::new(|| None), room, durable, FatalSignal::new());

@@ -116,6 +116,11 @@ impl Disk for SimDisk {
     fn free_bytes(&self) -> io::Result<u64> {
         Ok(self.state().free())
     }
+
+    /// A simulated device has the files of only one member.
+    fn used_bytes(&self, _folder: &Path) -> io::Result<u64> {
+        Ok(self.state().used())
+    }
 }
 
 struct Lock {

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::fs::{Disk, DiskFile, OpenMode};
-use crate::space::{Level, SpaceWatch, Thresholds};
 
 const EIO: io::ErrorKind = io::ErrorKind::Other;
 
@@ -78,24 +77,6 @@ fn removing_a_file_gives_room_at_once_and_a_crash_keeps_the_capacity() {
         .map(|seed| disk.crash(seed))
         .find(|disk| disk.list(Path::new("")).unwrap().len() == 2);
     assert!(back.expect("the name may come back").free_bytes().unwrap() <= 500);
-}
-
-#[test]
-fn a_watch_of_the_device_sees_it_fill() {
-    let disk = SimDisk::new();
-    let thresholds = Thresholds { low_bytes: 4000, critical_bytes: 1000 };
-    let at = |seconds| std::time::Duration::from_secs(seconds);
-    let watch =
-        SpaceWatch::new(Arc::new(disk.clone()), "ballast".into(), thresholds, at(1)).unwrap();
-    disk.set_free(20_000);
-    assert_eq!((watch.poll(at(1)).unwrap(), watch.ballast_bytes()), (None, 1000));
-    disk.set_free(3999);
-    assert_eq!(watch.poll(at(2)).unwrap(), Some(Level::Low));
-    disk.set_free(999);
-    assert_eq!(watch.poll(at(3)).unwrap(), Some(Level::Critical));
-    assert!(watch.make_room(1500).unwrap(), "the ballast is let go");
-    assert_eq!(watch.poll(at(4)).unwrap(), Some(Level::Low));
-    assert_eq!(disk.free_bytes().unwrap(), 1999);
 }
 
 #[test]

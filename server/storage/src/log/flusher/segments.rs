@@ -88,12 +88,31 @@ impl Flusher {
         drop(memory);
         let wanted = self.spares.len() < self.options.spares_max();
         let unused = segment.file_bytes - segment.end;
-        if wanted && segment.file_bytes == self.options.segment_bytes && unused <= CLEAR_BYTES_MAX {
+        let bytes = self.segment_bytes();
+        let fits = (bytes / 2..=2 * bytes).contains(&segment.file_bytes);
+        if wanted && fits && unused <= CLEAR_BYTES_MAX {
             self.recycle(seq, segment)?;
         } else {
             self.remove(seq)?;
         }
         Ok(true)
+    }
+
+    /// Removes a spare that is far too large, because the log has become short or its volume small.
+    pub(super) fn remove_spare(&mut self) -> Result<bool, LogError> {
+        let bytes_max = 2 * self.segment_bytes();
+        // The first one may have been extended for an entry that waits.
+        let mut later = self.spares.iter().enumerate().skip(usize::from(self.starved));
+        let at = later.find(|(_, spare)| spare.file_bytes > bytes_max).map(|(at, _)| at);
+        let Some(spare) = at.and_then(|at| self.spares.remove(at)) else { return Ok(false) };
+        self.remove(spare.seq).map(|()| true)
+    }
+
+    /// The length of a new segment.
+    fn segment_bytes(&self) -> u64 {
+        let hook = self.shared.hooks().segment_bytes.clone();
+        let log_bytes = self.shared.memory().bytes();
+        hook.map_or(self.options.segment_bytes, |hook| hook(log_bytes))
     }
 
     fn remove(&self, seq: u64) -> Result<(), LogError> {
@@ -151,6 +170,11 @@ impl Flusher {
         let mut full = false;
         let filled = filled.map(|done| full = done);
         let space = has_space(filled, |source| failed("fill", &path, source))?;
+        if !space {
+            // The next attempt may ask for a smaller one.
+            self.filling = None;
+            self.folder.remove(&path)?;
+        }
         if full && let Some(filling) = self.filling.take() {
             // The sequence number is assigned only now: a file that was recycled meanwhile is used earlier, and
             // recovery reads in this order.
@@ -171,7 +195,7 @@ impl Flusher {
             let created = created.map(|created| file = Some(created));
             has_space(created, |source| failed("create", &path, source))?;
             let Some(file) = file else { return Ok(None) };
-            self.filling = Some(Filling::new(self.next_seq, file, self.options.segment_bytes));
+            self.filling = Some(Filling::new(self.next_seq, file, self.segment_bytes()));
             self.next_seq += 1;
         }
         Ok(self.filling.as_mut())

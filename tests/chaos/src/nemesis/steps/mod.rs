@@ -7,6 +7,7 @@ mod disasters;
 mod folders;
 mod members;
 mod processes;
+mod space;
 
 use std::time::Duration;
 
@@ -52,6 +53,7 @@ impl Nemesis<'_> {
             Fault::PauseAll => self.freeze(order)?,
             Fault::Swallow => self.swallow(at)?,
             Fault::NoSpace => self.fill_store()?,
+            Fault::NoVolume => self.fill_volumes()?,
             Fault::Replace => self.replace(at)?,
             Fault::ReplaceByKvctl => self.replace_by_kvctl(at)?,
             Fault::Grow => self.grow(order)?,

@@ -1,24 +1,15 @@
-//! Members that are restarted, frozen or unreachable, and a store that is full.
+//! Members that are restarted, frozen or unreachable.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use kvd_check::{DeleteRequest, KeyRange, PutRequest, Request};
+use anyhow::{Context as _, Result};
 use kvd_cluster::forwarder::Forwarder;
-use kvd_proto::etcdserverpb::alarm_request::AlarmAction;
-use kvd_proto::etcdserverpb::{AlarmRequest, MoveLeaderRequest};
+use kvd_proto::etcdserverpb::MoveLeaderRequest;
 use rand::RngExt as _;
 
 use super::{Nemesis, Refusal, SOME_WRITES};
-use crate::cluster::{RECOVERY_TIME, flags};
-use crate::workload::Session;
-
-/// The size of the values that fill a store.
-const FILL_BYTES: usize = 1_000_000;
-
-/// Such values that fit into the quota.
-const FILL_VALUES: usize = 16;
+use crate::cluster::RECOVERY_TIME;
 
 impl Nemesis<'_> {
     pub(super) fn restart_in_turn(&mut self) -> Result<()> {
@@ -87,72 +78,6 @@ impl Nemesis<'_> {
             Ok(leader == at)
         });
         moved.with_context(|| format!("making m{at} the leader"))
-    }
-
-    /// Lowers the quota to a little more than the store has, fills it, frees the space, and raises it again.
-    pub(super) fn fill_store(&mut self) -> Result<()> {
-        let mut bytes = 0;
-        self.cluster.retry(RECOVERY_TIME, || {
-            for endpoint in &self.cluster.options.endpoints {
-                bytes =
-                    bytes.max(self.runtime.block_on(self.cluster.client.status(endpoint))?.db_size);
-            }
-            Ok(true)
-        })?;
-        let (members, quota) =
-            (0..self.cluster.seats.len(), usize::try_from(bytes)? + FILL_VALUES * FILL_BYTES);
-        let before: Vec<_> =
-            members.clone().map(|at| self.member(at).arguments().to_vec()).collect();
-        members.clone().for_each(|at| {
-            flags::set(self.member(at).arguments_mut(), "quota-backend-bytes", quota)
-        });
-        self.restart_in_turn()?;
-        self.fill_and_free(quota / FILL_BYTES)?;
-        members.zip(before).for_each(|(at, flags)| *self.member(at).arguments_mut() = flags);
-        self.restart_in_turn()
-    }
-
-    fn fill_and_free(&self, values: usize) -> Result<()> {
-        let (cluster, session) = (&self.cluster, Session::roaming(self.shared)?);
-        let ask =
-            |request| self.runtime.block_on(session.ask(request)).map_err(|why| anyhow!("{why:?}"));
-        let alarms = || anyhow::Ok(self.runtime.block_on(cluster.client.alarm_list())?.alarms);
-        let mut written = 0;
-        let filled = cluster.retry(RECOVERY_TIME, || {
-            let number = self.shared.unique();
-            let value = format!("{number} {}", "v".repeat(FILL_BYTES));
-            written += usize::from(
-                ask(Request::Put(PutRequest::of(format!("fill/{number}"), value))).is_ok(),
-            );
-            Ok(written > 2 * values || !alarms()?.is_empty())
-        });
-        filled.context("filling the store")?;
-        ensure!(written <= 2 * values, "the store took twice its quota");
-        let mut revision = 0;
-        let deleted = cluster.retry(RECOVERY_TIME, || {
-            let keys = KeyRange::prefix(b"fill/");
-            revision = ask(Request::DeleteRange(DeleteRequest { keys, prev_kv: false }))?.0;
-            Ok(true)
-        });
-        deleted.context("deleting in a full store")?;
-        self.wait_witnessed(revision)?;
-        let freed = cluster.retry(RECOVERY_TIME, || {
-            let _may_be_compacted_already = ask(Request::Compact { revision });
-            // etcd frees the space only by a defragmentation.
-            for endpoint in cluster.options.endpoints.iter().filter(|_| !self.shared.orders.is_kvd)
-            {
-                self.runtime.block_on(cluster.client.defragment(endpoint))?;
-            }
-            let raised = alarms()?;
-            for it in &raised {
-                let action = AlarmAction::Deactivate.into();
-                let request = AlarmRequest { action, member_id: it.member_id, alarm: it.alarm };
-                self.runtime.block_on(cluster.client.alarm(request))?;
-            }
-            let put = PutRequest::of("marker", self.shared.unique().to_string());
-            Ok(raised.is_empty() && ask(Request::Put(put)).is_ok())
-        });
-        freed.context("freeing space")
     }
 
     /// Waits until the checker has this revision, so that the cluster may forget it.

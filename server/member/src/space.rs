@@ -1,0 +1,161 @@
+//! The free space of the whole cluster: every member reports its room, and admits a write that adds data only while a
+//! quorum has room for it. So the reserves of a quorum stay free for deletes, compactions and changes of members.
+
+mod fit;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kvd_core::ids::{Index, MemberId, Revision};
+use kvd_proto::peer::{self, Report};
+use kvd_storage::log::RaftLog;
+use kvd_storage::space::{Level, Measured, SpaceWatch, stored};
+use tokio::time::{Instant, sleep};
+
+use self::fit::{Fit, Offer, of_quorum};
+use crate::apply::Published;
+use crate::peer::pool::Peers;
+use crate::raft::Raft;
+
+/// See the module.
+pub(crate) struct Space {
+    pub(crate) volume: Arc<SpaceWatch>,
+    log: RaftLog,
+    raft: Raft,
+    peers: Peers,
+    published: Published,
+    store: Mutex<StoreUse>,
+    /// Bytes that may be admitted without another look, and until when.
+    credit: Mutex<(u64, Instant)>,
+    /// Bytes of admitted writes that have no outcome yet.
+    admitted: AtomicU64,
+}
+
+/// The findings of the task that frees space.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StoreUse {
+    /// Bytes of the store that are neither data nor garbage.
+    pub(crate) overhead_bytes: u64,
+    /// The last compaction whose garbage was freed, or zero; `None` while space is being freed.
+    pub(crate) freed: Option<Revision>,
+}
+
+/// Counts a write as long as the log may lack it.
+pub(crate) struct Admitted<'a>(&'a AtomicU64, u64);
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+impl Space {
+    pub(crate) fn new(
+        volume: Arc<SpaceWatch>,
+        log: RaftLog,
+        raft: Raft,
+        peers: Peers,
+        published: Published,
+    ) -> Self {
+        let store = Mutex::new(StoreUse { overhead_bytes: 0, freed: Some(Revision(0)) });
+        let (credit, admitted) = (Mutex::new((0, Instant::now())), AtomicU64::new(0));
+        Self { volume, log, raft, peers, published, store, credit, admitted }
+    }
+
+    /// Admits a write of so many bytes; `None` if there is no room. Waits up to the limit while room is about to appear.
+    pub(crate) async fn admit(&self, bytes: u64, limit: Duration) -> Option<Admitted<'_>> {
+        let mut deadline = None;
+        loop {
+            match self.fit(bytes) {
+                Fit::Yes(_) => {
+                    self.admitted.fetch_add(bytes, Ordering::Relaxed);
+                    return Some(Admitted(&self.admitted, bytes));
+                }
+                Fit::Soon if Instant::now() < *deadline.get_or_insert(Instant::now() + limit) => {
+                    Box::pin(sleep(self.peers.unknown_distance().retry())).await;
+                }
+                Fit::Soon | Fit::No => return None,
+            }
+        }
+    }
+
+    /// Whether every write that adds data is refused.
+    pub(crate) fn is_full(&self) -> bool {
+        self.fit(0) == Fit::No
+    }
+
+    /// This member's part of its report.
+    pub(crate) fn report(&self) -> peer::Room {
+        let (Measured { room, stored: index }, store) = (self.volume.measured(), *self.store());
+        let view = self.published.view();
+        peer::Room {
+            growth_bytes: room.growth_bytes(),
+            stored: index.0,
+            slack_bytes: room.plan.slack_bytes(),
+            freed_revision: store.freed.map(|revision| revision.0),
+            applied: view.at().index.0,
+            state_bytes: view.stored_bytes() + stored(store.overhead_bytes),
+        }
+    }
+
+    /// The findings of the task that frees space.
+    pub(crate) fn store(&self) -> MutexGuard<'_, StoreUse> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fit(&self, bytes: u64) -> Fit {
+        let now = Instant::now();
+        let mut credit = self.credit.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(left) = credit.0.checked_sub(bytes).filter(|_| now < credit.1) {
+            credit.0 = left;
+            return Fit::Yes(left);
+        }
+        let fit = self.look(bytes);
+        *credit = match fit {
+            Fit::Yes(left) => (left, now + self.peers.unknown_distance().retry()),
+            Fit::Soon | Fit::No => (0, now),
+        };
+        fit
+    }
+
+    fn look(&self, bytes: u64) -> Fit {
+        // This member takes no entries, so it could not wait for the answer.
+        if self.volume.room().level == Level::Critical {
+            return Fit::No;
+        }
+        let (own, voters) = (self.raft.own_id(), self.raft.voters());
+        let compacted = self.published.view().compacted().unwrap_or_default();
+        // The other members admit writes too, which this one does not see.
+        let members = voters.len().max(1) as u64;
+        let admitted = members * self.admitted.load(Ordering::Relaxed);
+        let offer = |member: MemberId| {
+            let room = if member == own {
+                self.report()
+            } else {
+                room_of(self.peers.present(self.peers.table().get(&member)?)?)
+            };
+            Some(Offer {
+                growth_bytes: room.growth_bytes,
+                slack_bytes: room.slack_bytes,
+                later_bytes: self.log.bytes_after(Index(room.stored)) + admitted,
+                is_freeing: room.freed_revision.is_none_or(|freed| freed < compacted.0),
+            })
+        };
+        let offers: Vec<_> = voters.iter().map(|voter| offer(*voter)).collect();
+        let leader = self.raft.leader().and_then(|it| offer(it.leader));
+        match of_quorum(&offers, leader, bytes) {
+            Fit::Yes(left) => Fit::Yes(left / members),
+            other => other,
+        }
+    }
+}
+
+/// Release 0.2.0 tells only its level.
+fn room_of(report: &Report) -> peer::Room {
+    report.room.unwrap_or_else(|| {
+        let has_room = report.health.is_none_or(|it| it.space() == peer::Space::Plenty);
+        let growth_bytes = if has_room { u64::MAX } else { 0 };
+        peer::Room { growth_bytes, freed_revision: Some(i64::MAX), ..peer::Room::default() }
+    })
+}

@@ -1,0 +1,105 @@
+//! Decides which part of the store is worth a copy. Does no I/O.
+
+use kvd_storage::sled_store::ShardUse;
+use kvd_storage::space::{Plan, Room, stored};
+use kvd_storage::split_store::Effort;
+
+use crate::limits::{
+    RECLAIM_COMPACTED_PERCENT, RECLAIM_DEAD_ONE_IN, RECLAIM_RATIO_PERCENT, RECLAIM_THOROUGH_ONE_IN,
+};
+
+/// How hard to try, if a client has asked or not. A copy takes the reserve only if space is short anyway.
+pub(super) fn effort(room: Room, is_asked: bool) -> Effort {
+    let (room_bytes, dead_one_in) = if is_asked || room.is_short() {
+        (room.entry_bytes(), RECLAIM_THOROUGH_ONE_IN)
+    } else {
+        (room.growth_bytes(), RECLAIM_DEAD_ONE_IN)
+    };
+    Effort { plan: room.plan, room_bytes, dead_one_in }
+}
+
+/// The shards with enough garbage, the cheapest to empty first.
+pub(super) fn sparse_shards(mut shards: Vec<ShardUse>, effort: Effort) -> Vec<ShardUse> {
+    shards.retain(|shard| {
+        let is_negligible = shard.bytes - shard.live_bytes < effort.plan.negligible_bytes() / 4;
+        effort.is_sparse(shard.bytes, shard.live_bytes) && !is_negligible
+    });
+    shards.sort_by_key(|shard| shard.live_bytes * 1024 / shard.bytes);
+    shards
+}
+
+/// Whether there is room for a copy of so many live bytes.
+pub(super) fn fits(live_bytes: u64, effort: Effort) -> bool {
+    stored(live_bytes) <= effort.room_bytes
+}
+
+/// Size of sled's first database, in bytes: the space it takes on disk, and its live records.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Head {
+    pub(super) taken: u64,
+    pub(super) alive: u64,
+}
+
+impl Head {
+    /// The bytes that a copy would take, judging by the last one. That is needed because small records take more space
+    /// than large ones, and table rows do not count as records.
+    pub(super) fn needed(self, last: Option<Self>, plan: Plan) -> u64 {
+        let then = last.map_or(0, |last| {
+            // A nearly empty state says nothing about the space for each byte.
+            if last.alive < plan.negligible_bytes() {
+                return last.taken;
+            }
+            let taken = u128::from(last.taken) * u128::from(self.alive);
+            u64::try_from(taken / u128::from(last.alive)).unwrap_or(u64::MAX)
+        });
+        self.alive.max(then)
+    }
+
+    /// Whether it takes much more than that.
+    pub(super) fn is_worth_it(self, last: Option<Self>, plan: Plan, was_compacted: bool) -> bool {
+        let percent = if was_compacted { RECLAIM_COMPACTED_PERCENT } else { RECLAIM_RATIO_PERCENT };
+        self.taken > plan.negligible_bytes() + self.needed(last, plan).saturating_mul(percent) / 100
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_emptiest_shard_goes_first() {
+        let shard = |(number, (bytes, live)): (u64, (u64, u64))| ShardUse {
+            number,
+            bytes: bytes << 20,
+            live_bytes: live << 20,
+        };
+        let shards: Vec<_> =
+            (0..).zip([(100, 75), (100, 90), (100, 5), (100, 99)]).map(shard).collect();
+        let chosen = |dead_one_in| -> Vec<u64> {
+            let effort = Effort { dead_one_in, ..Effort::USUAL };
+            sparse_shards(shards.clone(), effort).iter().map(|it| it.number).collect()
+        };
+        assert_eq!(chosen(RECLAIM_DEAD_ONE_IN), [2, 0]);
+        assert_eq!(chosen(RECLAIM_THOROUGH_ONE_IN), [2, 0, 1]);
+    }
+
+    #[test]
+    fn what_cannot_be_had_smaller_is_left_as_it_is() {
+        let size = |(taken, alive): (u64, u64)| Head { taken: taken << 20, alive: alive << 20 };
+        let is_worth_it = |now, last: Option<_>, was_compacted| {
+            size(now).is_worth_it(last.map(size), Plan::AMPLE, was_compacted)
+        };
+        assert!(is_worth_it((2000, 200), None, false) && !is_worth_it((300, 200), None, false));
+        assert!(!is_worth_it((3, 0), None, false), "a new store takes some room too");
+        // Small records take twice the space of their bytes.
+        let last = Some((500, 200));
+        assert!(!is_worth_it((500, 200), last, false) && !is_worth_it((1000, 400), last, false));
+        assert!(
+            is_worth_it((1100, 200), last, false) && is_worth_it((1000, 200), Some((1, 0)), false)
+        );
+        assert!(!is_worth_it((100, 0), Some((100, 0)), false), "the rows of leases stay");
+        // A compaction frees a quarter, unless the last copy was no smaller.
+        assert!(is_worth_it((1400, 1000), None, true) && !is_worth_it((1300, 1000), None, true));
+        assert!(!is_worth_it((1400, 1000), Some((1400, 1000)), true));
+    }
+}

@@ -1,0 +1,78 @@
+//! How much of a real file system this process may use, and how much it uses.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use rustix::fs::statfs;
+
+/// The type that ext2, ext3 and ext4 report.
+const EXT: u64 = 0xef53;
+
+/// The free bytes of a file system without a size, such as ramfs. Sums with it do not overflow.
+const UNLIMITED_BYTES: u64 = 1 << 60;
+
+/// The figures of a file system, in blocks.
+#[derive(Clone, Copy)]
+struct Blocks {
+    all: u64,
+    free: u64,
+    /// Those of the free ones that every user may take.
+    available: u64,
+}
+
+impl Blocks {
+    /// `None` if there is no limit. ext4 keeps 2 % of its blocks, or 4,096, even from root.
+    fn usable(self, has_reserve_of_root: bool) -> Option<u64> {
+        let for_root = self.free.saturating_sub((self.all / 32).min(4096));
+        (self.all > 0).then_some(self.available.max(if has_reserve_of_root { for_root } else { 0 }))
+    }
+}
+
+/// See [`Disk::free_bytes`](super::Disk::free_bytes).
+pub(super) fn free_bytes(folder: &Path) -> io::Result<u64> {
+    /// The root of a user namespace is an ordinary user to the file system.
+    static IS_ROOT: LazyLock<bool> = LazyLock::new(|| {
+        let users = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+        rustix::process::geteuid().is_root() && users.split_whitespace().take(2).eq(["0", "0"])
+    });
+    let figures = statfs(folder)?;
+    let blocks =
+        Blocks { all: figures.f_blocks, free: figures.f_bfree, available: figures.f_bavail };
+    let usable = blocks.usable(u64::try_from(figures.f_type) == Ok(EXT) && *IS_ROOT);
+    let block_bytes = u64::try_from(figures.f_frsize).unwrap_or(0);
+    Ok(usable.map_or(UNLIMITED_BYTES, |it| it.saturating_mul(block_bytes).min(UNLIMITED_BYTES)))
+}
+
+/// See [`Disk::used_bytes`](super::Disk::used_bytes). Files may vanish meanwhile, and a volume's own folders, such as
+/// `lost+found`, may be closed to this user.
+pub(super) fn used_bytes(folder: &Path) -> io::Result<u64> {
+    let device = folder.metadata()?.dev();
+    let (mut folders, mut bytes) = (vec![folder.to_owned()], 0);
+    while let Some(folder) = folders.pop() {
+        for entry in folder.read_dir().into_iter().flatten().flatten() {
+            let Some(found) = entry.metadata().ok().filter(|it| it.dev() == device) else {
+                continue;
+            };
+            bytes += found.blocks() * 512;
+            if found.is_dir() {
+                folders.push(entry.path());
+            }
+        }
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_root_counts_its_reserve_and_no_size_is_no_limit() {
+        let full_for_users = Blocks { all: 1_000_000, free: 50_000, available: 0 };
+        assert_eq!(full_for_users.usable(false), Some(0));
+        assert_eq!(full_for_users.usable(true), Some(45_904));
+        assert_eq!(Blocks { all: 0, free: 0, available: 0 }.usable(false), None);
+    }
+}
