@@ -16,7 +16,7 @@ use kvd_tests::fault::metrics::write_until;
 use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::values::noise;
 
-use crate::start::{Undo, damage_states, first_segment, flip};
+use crate::start::{Undo, damage_states, first_segment, flip, segments};
 
 /// Three members, each with a checkpoint and with the key `k`.
 fn three() -> anyhow::Result<(Cluster, Caller)> {
@@ -167,7 +167,9 @@ fn a_running_member_that_reads_a_damaged_entry_repairs_itself() -> anyhow::Resul
         caller.put("k", noise(1 << 20))?;
     }
     // The leader may hold the first entries already, for its next attempt to send them.
-    flip(first_segment(cluster.members()[leader].data_dir())?, 3_500_000, 3)?;
+    let mut segments = segments(cluster.members()[leader].data_dir())?;
+    segments.retain(|path| path.metadata().is_ok_and(|file| file.len() > 1 << 20));
+    flip(segments.into_iter().nth(3).context("few segments hold a value")?, 500_000, 3)?;
     cluster.member(behind).spawn()?;
     ensure_repaired(&cluster, leader)
 }

@@ -396,10 +396,15 @@ pub(crate) fn damage_states(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 pub(crate) fn first_segment(data_dir: &Path) -> anyhow::Result<PathBuf> {
+    segments(data_dir)?.into_iter().next().context("the log has a segment")
+}
+
+/// From the oldest to the newest.
+pub(crate) fn segments(data_dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut names: Vec<PathBuf> = fs::read_dir(data_dir.join("member/wal"))?
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<_, _>>()?;
     names.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
     names.sort();
-    names.into_iter().next().context("the log has a segment")
+    Ok(names)
 }

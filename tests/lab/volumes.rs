@@ -36,7 +36,7 @@ fn tmpfs(folder: &TempDir, number: usize, mib: u64) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Runs a test on one member for each of these sizes.
+/// Runs a test on one member for each of these sizes, the smallest first.
 fn on_volumes(mib: &[u64], test: impl FnOnce(Writer<'_>) -> Result<()>) -> Result<()> {
     let folder = TempDir::new()?;
     let paths = (0..).zip(mib).map(|(number, mib)| tmpfs(&folder, number, *mib));
@@ -48,7 +48,8 @@ fn on_volumes(mib: &[u64], test: impl FnOnce(Writer<'_>) -> Result<()>) -> Resul
 
 fn on_folders(paths: &[PathBuf], test: impl FnOnce(Writer<'_>) -> Result<()>) -> Result<()> {
     let mut cluster = Cluster::start_in(&Program::kvd()?, paths, &[])?;
-    let caller = Caller::new(&cluster.endpoints())?;
+    // The smallest of three members may become full, which leaves the outcome of its clients' writes unknown.
+    let caller = Caller::new(&cluster.endpoints()[paths.len() / 2..])?;
     let random = StdRng::seed_from_u64(settings::seed());
     let writer = Writer { cluster: &mut cluster, caller, random, kept: BTreeMap::new(), next: 0 };
     test(writer).inspect_err(|_| {
@@ -156,9 +157,9 @@ impl Writer<'_> {
 
     /// Every member has every value that was acknowledged, and no other.
     fn ensure_kept(&self) -> Result<()> {
+        let caller = Caller::new(&self.cluster.endpoints())?;
         for endpoint in self.cluster.endpoints() {
-            let (found, _) =
-                wait::ok("the member serves", || self.caller.all(&endpoint, "/registry/"))?;
+            let (found, _) = wait::ok("the member serves", || caller.all(&endpoint, "/registry/"))?;
             ensure!(found.len() == self.kept.len(), "{} of {} keys", found.len(), self.kept.len());
             for (found, (key, kept)) in found.iter().zip(&self.kept) {
                 ensure!(found.key == key && found.value == value(*kept), "{key} has changed");
@@ -182,9 +183,10 @@ impl Writer<'_> {
             self.compact()?;
             let freed = Instant::now();
             // A member that was full itself may still be catching up.
+            let caller = Caller::new(&self.cluster.endpoints())?;
             for endpoint in self.cluster.endpoints() {
                 let _the_member_does_it_anyway =
-                    self.caller.run(|client| async move { client.defragment(&endpoint).await });
+                    caller.run(|client| async move { client.defragment(&endpoint).await });
             }
             wait::until("writes are back", || self.put(|_| 10, Some(AT_ONCE as u64)))?;
             eprintln!(
@@ -214,7 +216,8 @@ fn the_recipe_brings_writes_back_on_volumes_of_any_size() -> Result<()> {
         for run in 0..settings::runs(1) {
             let mut random = StdRng::seed_from_u64(settings::seed() + run);
             for members in [1, 3] {
-                let mib: Vec<u64> = (0..members).map(|_| random.random_range(32..96)).collect();
+                let mut mib: Vec<u64> = (0..members).map(|_| random.random_range(32..96)).collect();
+                mib.sort_unstable();
                 eprintln!("seed {}: volumes of {mib:?} MiB", settings::seed() + run);
                 on_volumes(&mib, |writer| writer.fill_and_free(&mut random))?;
             }
@@ -242,16 +245,15 @@ fn the_recipe_brings_writes_back_on_every_file_system() -> Result<()> {
 fn a_full_member_recovers_once_the_others_have_less_data() -> Result<()> {
     on_private_volumes(&[48, 128, 128], |mut writer| {
         let small = writer.cluster.endpoints().remove(0);
-        writer.caller = Caller::new(&writer.cluster.endpoints()[1..])?;
         while writer.put(|_| 1000, None)? {}
         let health = http::ask(&writer.cluster.endpoints()[1], "GET", "/health", "")?;
         ensure!(health.status == 503, "writes are refused, but the cluster is healthy");
         writer.delete(1)?;
         writer.delete(1)?;
         writer.compact()?;
-        wait::ok("the small member serves", || Ok(writer.caller.raw_get(&small, "x", false)?))?;
+        let caller = Caller::new(&writer.cluster.endpoints())?;
+        wait::ok("the small member serves", || Ok(caller.raw_get(&small, "x", false)?))?;
         writer.cluster.members()[0].wait_log("the state was deleted")?;
-        writer.caller = Caller::new(&writer.cluster.endpoints())?;
         writer.ensure_kept()
     })
 }

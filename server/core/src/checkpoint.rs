@@ -63,7 +63,7 @@ pub enum Table {
     Retired = 13,
     /// Files with large values: number to checksums and dead blocks. Only the store sees these rows.
     ValueFile = 14,
-    /// Further databases with blocks: number to length, checksum and dead blocks. Only the store sees these rows.
+    /// Further databases with blocks: their lengths, checksums and dead records. Only the store sees these rows.
     Shard = 15,
 }
 
@@ -165,7 +165,8 @@ pub trait CheckpointStore: Send + Sync {
         visit: &mut dyn FnMut(BlockId, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError>;
 
-    /// Visits every table row that the last meta covers, in order of table and id.
+    /// Visits every table row that the last meta covers, in order of table and id. Rows of [`Table::Dead`] may come last
+    /// instead.
     fn rows(
         &self,
         visit: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StoreError>,

@@ -31,10 +31,10 @@ pub use outcome::{decode_outcome, encode_outcome};
 pub(crate) use proposal::{alarm_kind, alarm_number};
 pub use proposal::{command_name, decode_proposal, encode_proposal, trace};
 pub(crate) use quota::{decode_quota, encode_quota};
+pub use rows::{Marks, decode_membership, decode_meta, encode_membership, encode_meta};
 pub(crate) use rows::{
     decode_change_key, decode_lease, decode_marks, encode_change_key, encode_lease, encode_marks,
 };
-pub use rows::{decode_membership, decode_meta, encode_membership, encode_meta};
 pub use text::{with_crc, without_crc};
 
 /// Why bytes can't be decoded.

@@ -299,11 +299,9 @@ impl State {
         keys.index.live_key_bytes() + OVERHEAD_BYTES * keys.index.live_keys()
     }
 
-    /// The most table rows that compactions and the ends of leases could change: one for each lease, and for each block
-    /// with several records.
-    pub fn rows_to_mark(&self) -> u64 {
-        let leases = self.shared.read().leases.count();
-        leases + self.shared.history.shared_blocks_max()
+    /// Number of leases.
+    pub fn lease_count(&self) -> u64 {
+        self.shared.read().leases.count()
     }
 
     /// Whether physical compaction still has work.

@@ -1,6 +1,6 @@
 //! This member's own health: what it knows of its disk and of its links, and whether clients should use another member.
 //!
-//! Any thread may ask, and no call waits for the disk. `health/disk.rs` measures, and [`crate::verdict`] decides.
+//! Any thread may ask, and no call waits for the disk. `health/disk.rs` measures, and `verdict` decides.
 
 pub(crate) mod disk;
 

@@ -72,7 +72,7 @@ pub(crate) const UNSEALED_URGENT: u64 = 5;
 /// Bytes that a lone entry takes in the log: one sector.
 pub(crate) const ENTRY_BYTES_MIN: u64 = 512;
 
-/// Bytes that sled may write for one row with marks: the row, the mark of its older version, and their leaves.
+/// Bytes that sled may write to delete the row of a lease: its mark, and their leaves.
 pub(crate) const MARK_BYTES: u64 = 256;
 
 /// A changed state is checkpointed at least this often, so that a start has little to replay.

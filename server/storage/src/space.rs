@@ -174,7 +174,8 @@ impl SpaceWatch {
 impl Devices {
     fn assess(&mut self, grain: u64, removal: Removal, before: Level) -> io::Result<Room> {
         let log = self.log.as_mut().map(|log| log.measure(grain)).transpose()?;
-        Ok(Room::assess(grain, self.state.measure(grain)?, log, removal, before))
+        let state = Volume { ballast_bytes: self.ballast.bytes, ..self.state.measure(grain)? };
+        Ok(Room::assess(grain, state, log, removal, before))
     }
 }
 
@@ -187,7 +188,7 @@ struct Device {
 
 impl Device {
     fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, volume: Volume { free_bytes: u64::MAX, own_bytes: 0 } }
+        Self { disk, volume: Volume { free_bytes: u64::MAX, ..Volume::default() } }
     }
 
     /// Counts the member's files only if they may have changed enough to matter, because there may be thousands.
@@ -195,7 +196,8 @@ impl Device {
         let free_bytes = self.disk.free_bytes()?;
         let step = if free_bytes < AMPLE_BYTES { grain } else { 256 * grain };
         if free_bytes.abs_diff(self.volume.free_bytes) >= step {
-            self.volume = Volume { free_bytes, own_bytes: self.disk.used_bytes(Path::new(""))? };
+            self.volume.own_bytes = self.disk.used_bytes(Path::new(""))?;
+            self.volume.free_bytes = free_bytes;
         }
         Ok(Volume { free_bytes, ..self.volume })
     }

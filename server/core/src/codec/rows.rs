@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::DecodeError;
 use super::wire::{Reader, Writer};
-use crate::checkpoint::Meta;
+use crate::checkpoint::{BlockId, Meta, StoreError};
 use crate::command::Membership;
 use crate::ids::{ChangeId, Index, LogId, MemberId, Revision};
 use crate::lease::table::LeaseTerms;
@@ -138,6 +138,35 @@ pub(crate) fn decode_change_key(input: Bytes) -> Result<(ChangeId, u64), DecodeE
     let sequence = input.fixed_u64()?;
     input.finish()?;
     Ok((first, sequence))
+}
+
+/// The content of a row of [`Table::Dead`](crate::checkpoint::Table::Dead), for a store that keeps such rows in less space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marks {
+    /// The block.
+    pub block: BlockId,
+    /// One bit for each of its records, set if it is dead. Without a row, none is.
+    pub dead: u16,
+}
+
+impl Marks {
+    /// Reads a row, or its deletion.
+    pub fn decode(id: &Bytes, row: Option<&Bytes>) -> Result<Self, StoreError> {
+        let decode = || {
+            let (first, sequence) = decode_change_key(id.clone())?;
+            let dead = row.map_or(Ok(0), |row| decode_marks(id, row.clone()))?;
+            Ok(Self { block: BlockId { first, sequence }, dead })
+        };
+        decode().map_err(|error: DecodeError| StoreError::Corrupt(format!("marks: {error}")))
+    }
+
+    /// The row's id and content.
+    #[must_use]
+    pub fn encode(self) -> (Bytes, Bytes) {
+        let id = encode_change_key(self.block.first, self.block.sequence);
+        let row = encode_marks(&id, self.dead);
+        (id, row)
+    }
 }
 
 /// Row of a block's dead records. It has its own checksum, which covers its id too: no hash covers the row, and a wrong

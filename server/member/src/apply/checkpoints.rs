@@ -63,7 +63,7 @@ impl ApplyWorker {
     }
 
     fn contents(&self) -> Contents {
-        let mark_bytes = MARK_BYTES * self.state.rows_to_mark();
+        let mark_bytes = MARK_BYTES * self.state.lease_count();
         let removal = Removal { tombstone_bytes: self.state.tombstone_bytes(), mark_bytes };
         Contents { index: self.state.applied().index, removal }
     }

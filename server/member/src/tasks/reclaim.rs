@@ -322,7 +322,7 @@ impl Reclaim {
                 self.checkpoints.of_now(&self.applier).await?;
             }
             self.pause(began).await;
-            if self.room().level == Level::Critical {
+            if self.room().freeing_bytes == 0 {
                 return Err(ReclaimError::NoSpace);
             }
         }
@@ -347,7 +347,7 @@ impl Reclaim {
                 Renewed::Entirely => return Ok(()),
                 Renewed::Vain => ReclaimError::Unfinished,
                 Renewed::Partly if self.turns.is_wanted() => ReclaimError::Snapshot,
-                Renewed::Partly if self.room().level == Level::Critical => ReclaimError::NoSpace,
+                Renewed::Partly if self.room().freeing_bytes == 0 => ReclaimError::NoSpace,
                 Renewed::Partly => {
                     self.pause(began).await;
                     continue;

@@ -13,6 +13,7 @@
 mod loading;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,13 +22,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, We
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
+use kvd_core::codec::Marks;
 
 pub(crate) use self::loading::Loading;
 use self::writer::Writer;
 use super::opening::beside;
 use super::pace::Pace;
 use super::shard::Shard;
-use super::shards::{Change, Named, Row, ShardUse, Shards, age};
+use super::shards::{Change, Counts, Named, Rows, ShardUse, Shards, age};
 use super::{Rewrite, SledStore, device, failed};
 
 const COPY: &str = "copy";
@@ -62,7 +64,7 @@ pub struct ShardedStore {
 struct Parts {
     head: Arc<SledStore>,
     shards: Shards,
-    /// It counts the blocks in shards, but not the rows that name shards. The head's meta does the opposite.
+    /// It counts the blocks in shards and their marks, but not the shards' own rows. The head's meta does the opposite.
     meta: Option<Meta>,
 }
 
@@ -93,26 +95,29 @@ impl ShardedStore {
     pub fn open(head: Arc<SledStore>, may_shard: MayShard) -> Result<Self, StoreError> {
         let mut writer = Writer::new(&head, may_shard);
         let present = numbers(&writer.dir)?;
-        let mut rows = Vec::new();
+        let mut rows = BTreeMap::new();
         // A million leases are not read twice for nothing. If all shards are lost, `rows` finds that.
         if !present.is_empty() {
             head.rows(&mut |table, id, row| {
                 if table == Table::Shard {
-                    rows.push(Row::decode(&id, &row)?);
+                    Rows::decode(&mut rows, &id, &row)?;
                 }
                 Ok(())
             })?;
         }
-        let open = |(number, row): &(u64, Row)| {
+        let rows = Vec::from_iter(rows);
+        let open = |(number, rows): &(u64, Rows)| {
             if !present.contains(number) {
-                return Err(missing(*number));
+                return Err(StoreError::Corrupt(format!("shard {number} is missing")));
             }
             let shard = Shard::open(&writer.dir.join(number.to_string()), &head.pace)?;
-            let entries = shard.entries(row.end)?;
-            Ok((*number, Named::new(Arc::new(shard), row.clone()), entries))
+            let entries = shard.entries(rows.end)?;
+            // sled writes when it opens, and XFS then allocates as much again as the file has.
+            shard.close()?;
+            Ok((*number, Named::new(Arc::new(shard), rows.clone()), entries))
         };
         // sled reads all that was written since its last start.
-        let open_all = |rows: &[(u64, Row)]| rows.iter().map(open).collect::<Result<Vec<_>, _>>();
+        let open_all = |rows: &[(u64, Rows)]| rows.iter().map(open).collect::<Result<Vec<_>, _>>();
         let (older, newer) = rows.split_at(rows.len() / 2);
         let (older, newer) = beside(|| open_all(older), || open_all(newer));
         let mut shards = Shards::default();
@@ -134,10 +139,10 @@ impl ShardedStore {
         writer: Writer,
         unnamed: Vec<Unnamed>,
     ) -> Result<Self, StoreError> {
-        let (blocks, rows) = shards.counts(&Change::default());
+        let Counts { blocks, marked, rows } = shards.counts(&Change::default());
         let meta = head.meta()?.map(|meta| Meta {
             blocks: meta.blocks + blocks,
-            rows: meta.rows.saturating_sub(rows),
+            rows: (meta.rows + marked).saturating_sub(rows),
             ..meta
         });
         let (dir, pace) = (head.dir.clone(), Arc::clone(&head.pace));
@@ -261,8 +266,15 @@ impl ShardedStore {
             writer.append(last, &blocks, change, created)?;
         }
         let parts = self.parts();
+        for (table, id, row) in std::mem::take(&mut head.rows) {
+            let marks = (table == Table::Dead).then(|| Marks::decode(&id, row.as_ref()));
+            if !marks.transpose()?.is_some_and(|marks| parts.shards.mark(marks, change)) {
+                head.rows.push((table, id, row));
+            }
+        }
         head.freed.iter_mut().for_each(|run| run.retain(|id| !parts.shards.free(*id, change)));
-        head.rows.extend(change.rows().map(|(id, row)| (Table::Shard, id, row)));
+        let rows = parts.shards.changed_rows(change);
+        head.rows.extend(rows.into_iter().map(|(id, row)| (Table::Shard, id, row)));
         head.meta = head_meta(&checkpoint.meta, parts.shards.counts(change))?;
         Ok(head)
     }
@@ -272,7 +284,7 @@ impl ShardedStore {
     }
 
     fn all_shards(&self) -> Vec<Arc<Shard>> {
-        self.parts().shards.named().map(|(_, shard)| Arc::clone(shard)).collect()
+        self.parts().shards.all()
     }
 
     fn parts(&self) -> RwLockReadGuard<'_, Parts> {
@@ -298,7 +310,8 @@ impl CheckpointStore for ShardedStore {
         visit: &mut dyn FnMut(BlockId, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let _writer = self.writer();
-        let ids = self.parts().shards.ids();
+        let mut ids: Vec<_> = self.parts().shards.live().map(|marks| marks.block).collect();
+        ids.sort();
         let (batches, read) = mpsc::sync_channel(READ_AHEAD.1);
         let read_ahead = move || {
             let mut some =
@@ -330,14 +343,14 @@ impl CheckpointStore for ShardedStore {
         visit: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let _writer = self.writer();
-        self.head().rows(&mut |table, id, row| {
-            if table != Table::Shard {
-                return visit(table, id, row);
-            }
-            let (number, _) = Row::decode(&id, &row)?;
-            let is_open = self.parts().shards.named().any(|(named, _)| named == number);
-            if is_open { Ok(()) } else { Err(missing(number)) }
-        })
+        let has_shards = self.parts().shards.newest().is_some();
+        self.head().rows(&mut |table, id, row| match table {
+            Table::Shard if has_shards => Ok(()),
+            Table::Shard => Err(StoreError::Corrupt("all shards are missing".to_owned())),
+            _ => visit(table, id, row),
+        })?;
+        let marked: Vec<_> = self.parts().shards.live().filter(|marks| marks.dead != 0).collect();
+        marked.into_iter().map(Marks::encode).try_for_each(|(id, row)| visit(Table::Dead, id, row))
     }
 
     fn some_blocks(&self, ids: &[BlockId]) -> Result<Vec<Option<Bytes>>, StoreError> {
@@ -397,11 +410,12 @@ impl CheckpointStore for ShardedStore {
     }
 }
 
-/// The head's meta, if so many blocks are in so many shards. The head verifies the rest of the counts.
-fn head_meta(meta: &Meta, (blocks, shards): (u64, u64)) -> Result<Meta, StoreError> {
-    let fewer = || format!("checkpoint {} claims fewer blocks than its shards have", meta.sequence);
-    let blocks = meta.blocks.checked_sub(blocks).ok_or_else(|| StoreError::Corrupt(fewer()))?;
-    Ok(Meta { blocks, rows: meta.rows + shards, ..meta.clone() })
+/// The head's meta beside these shards. The head verifies the rest of the counts.
+fn head_meta(meta: &Meta, shards: Counts) -> Result<Meta, StoreError> {
+    let left = meta.blocks.checked_sub(shards.blocks).zip(meta.rows.checked_sub(shards.marked));
+    let fewer = || format!("checkpoint {} claims less than its shards have", meta.sequence);
+    let (blocks, rows) = left.ok_or_else(|| StoreError::Corrupt(fewer()))?;
+    Ok(Meta { blocks, rows: rows + shards.rows, ..meta.clone() })
 }
 
 /// The numbers of all shards in the directory, whether a row names them or not.
@@ -411,8 +425,4 @@ fn numbers(dir: &Path) -> Result<Vec<u64>, StoreError> {
         entries => entries.and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(failed)?,
     };
     Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
-}
-
-fn missing(number: u64) -> StoreError {
-    StoreError::Corrupt(format!("shard {number} is missing"))
 }

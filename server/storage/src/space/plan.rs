@@ -41,6 +41,8 @@ pub struct Volume {
     pub free_bytes: u64,
     /// Bytes of the member's files.
     pub own_bytes: u64,
+    /// The part of those that is ballast.
+    pub ballast_bytes: u64,
 }
 
 impl Volume {
@@ -55,7 +57,7 @@ impl Volume {
 pub struct Removal {
     /// A tombstone for each key.
     pub tombstone_bytes: u64,
-    /// The rows that mark dead records and ended leases.
+    /// The rows that mark ended leases.
     pub mark_bytes: u64,
 }
 
@@ -187,6 +189,9 @@ pub struct Room {
     pub low_bytes: u64,
     /// Whether that volume has only the log.
     pub is_of_log: bool,
+    /// Bytes for a copy that frees space. It may take all, the ballast too: without that copy, the member would stay
+    /// full for good.
+    pub freeing_bytes: u64,
 }
 
 impl Room {
@@ -203,6 +208,8 @@ impl Room {
         let of_log = Plan::new(grain, log.unwrap_or(state).usable_bytes());
         let plan = Plan::new(grain, state.usable_bytes());
         let plan = Plan { log_unit: plan.unit.min(of_log.unit), ..plan };
+        let freeing_bytes =
+            state.free_bytes.saturating_add(state.ballast_bytes).saturating_sub(plan.spare_bytes());
         let room = |volume: Volume, low_bytes: u64, is_of_log| {
             let free_bytes = volume.free_bytes;
             let is_above =
@@ -214,7 +221,7 @@ impl Room {
             } else {
                 Level::Plenty
             };
-            Self { plan, level, free_bytes, low_bytes, is_of_log }
+            Self { plan, level, free_bytes, low_bytes, is_of_log, freeing_bytes }
         };
         let of_state = room(state, plan.low_bytes(removal), false);
         let of_log = log.map(|log| room(log, plan.low_bytes_of_log(), true));
@@ -228,7 +235,7 @@ impl Room {
         if self.level == Level::Plenty { self.free_bytes - self.low_bytes } else { 0 }
     }
 
-    /// Bytes for entries of any kind, and for the copies that free space.
+    /// Bytes for entries of any kind.
     #[must_use]
     pub fn entry_bytes(self) -> u64 {
         self.free_bytes.saturating_sub(self.plan.critical_bytes())
@@ -268,7 +275,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn room(size: u64, own_bytes: u64, before: Level) -> Room {
-        let volume = Volume { free_bytes: size - own_bytes, own_bytes };
+        let volume = Volume { free_bytes: size - own_bytes, own_bytes, ballast_bytes: 0 };
         Room::assess(GRAIN_BYTES, volume, None, Removal::default(), before)
     }
 
@@ -288,7 +295,7 @@ mod tests {
 
     #[test]
     fn the_tombstones_of_all_keys_stay_free() {
-        let volume = Volume { free_bytes: 100 * MIB, own_bytes: 412 * MIB };
+        let volume = Volume { free_bytes: 100 * MIB, own_bytes: 412 * MIB, ballast_bytes: 0 };
         let level = |tombstones: u64| {
             let removal = Removal { tombstone_bytes: tombstones * MIB, mark_bytes: 10 * MIB };
             Room::assess(GRAIN_BYTES, volume, None, removal, Level::Plenty).level
@@ -298,12 +305,19 @@ mod tests {
 
     #[test]
     fn a_small_volume_of_the_log_makes_no_small_shards() {
-        let state = Volume { free_bytes: 100 << 30, own_bytes: 0 };
-        let log = Volume { free_bytes: 2 * MIB, own_bytes: 30 * MIB };
+        let state = Volume { free_bytes: 100 << 30, own_bytes: 0, ballast_bytes: 0 };
+        let log = Volume { free_bytes: 2 * MIB, own_bytes: 30 * MIB, ballast_bytes: 0 };
         let room = Room::assess(GRAIN_BYTES, state, Some(log), Removal::default(), Level::Plenty);
         assert!(room.is_of_log && room.level == Level::Critical);
         assert_eq!(room.plan.shard_bytes(), Plan::AMPLE.shard_bytes());
         assert_eq!(room.plan.checkpoint_bytes(), GRAIN_BYTES);
+    }
+
+    #[test]
+    fn a_full_member_has_its_ballast_to_free_space() {
+        let full = Volume { free_bytes: MIB, own_bytes: 77 * MIB, ballast_bytes: 4 * MIB };
+        let room = Room::assess(GRAIN_BYTES, full, None, Removal::default(), Level::Plenty);
+        assert_eq!((room.entry_bytes(), room.freeing_bytes), (0, 4 * MIB));
     }
 
     proptest! {

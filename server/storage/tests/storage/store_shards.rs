@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kvd_core::checkpoint::conformance::{Content, block_id, checkpoint, content};
+use kvd_core::checkpoint::conformance::{self, Content, block_id, checkpoint};
 use kvd_core::checkpoint::{BlockId, CheckpointStore, StoreError, Table};
+use kvd_core::codec::Marks;
 use kvd_kit::settings::{runs, seed};
 use kvd_storage::receive::Receiver;
 use kvd_storage::sled_store::{Copied, OpenError, Part, ShardedStore, SledStore, StoreOptions};
@@ -28,6 +29,13 @@ fn plan() -> Plan {
 
 fn open(dir: &Path, options: StoreOptions) -> Result<ShardedStore, OpenError> {
     SledStore::open_and_read(dir, options, |head| ShardedStore::open(head, Arc::new(|| Ok(true))))
+}
+
+/// The marks of blocks in shards come in an order of their own.
+fn content(store: &ShardedStore) -> Result<Content, StoreError> {
+    let mut content = conformance::content(store)?;
+    content.rows.sort();
+    Ok(content)
 }
 
 fn small() -> StoreOptions {
@@ -91,6 +99,7 @@ struct Subject {
     store: ShardedStore,
     device: Arc<Mutex<Device>>,
     model: Content,
+    marks: BTreeMap<BlockId, u16>,
     random: StdRng,
     /// The number of times that the disk was full, and that the power failed.
     faults: (usize, usize),
@@ -141,14 +150,17 @@ impl Subject {
         self.model = after;
     }
 
-    /// Commits new blocks and a row, and frees the blocks that `is_dead` picks.
+    /// Commits new blocks, marks and a row, and frees the blocks that `is_dead` picks.
     fn commit(&mut self, is_dead: impl Fn(&ShardedStore, BlockId, &mut StdRng) -> bool) {
         let sequence = self.model.meta.as_ref().map_or(1, |meta| meta.sequence + 1);
         let mut blocks = self.model.blocks.clone();
-        let mut draft = checkpoint(sequence).row(Table::Lease, "7", sequence.to_string()).rows(1);
+        let mut draft = checkpoint(sequence).row(Table::Lease, "7", sequence.to_string());
         for (id, _) in blocks.extract_if(.., |(id, _)| is_dead(&self.store, *id, &mut self.random))
         {
             draft = draft.free(id.first.main.0, id.sequence);
+            if let Some(dead) = self.marks.remove(&id) {
+                draft = draft.delete(Table::Dead, Marks { block: id, dead }.encode().0);
+            }
         }
         for _ in 0..self.random.random_range(0..16) {
             // Blocks that were packed again lie between older ones.
@@ -158,8 +170,19 @@ impl Subject {
             draft = draft.block(main, block);
         }
         blocks.sort();
-        let next = draft.blocks(blocks.len() as u64).build();
-        let rows = vec![(Table::Lease, "7".into(), sequence.to_string().into())];
+        for (block, _) in &blocks {
+            if self.random.random_ratio(1, 4) {
+                let dead = self.random.random_range(1..u16::MAX);
+                let (id, row) = Marks { block: *block, dead }.encode();
+                draft = draft.row(Table::Dead, id, row);
+                self.marks.insert(*block, dead);
+            }
+        }
+        let marks = self.marks.iter().map(|(&block, &dead)| Marks { block, dead }.encode());
+        let mut rows: Vec<_> = marks.map(|(id, row)| (Table::Dead, id, row)).collect();
+        rows.push((Table::Lease, "7".into(), sequence.to_string().into()));
+        rows.sort();
+        let next = draft.blocks(blocks.len() as u64).rows(rows.len() as u64).build();
         self.run(Content { meta: Some(next.meta.clone()), blocks, rows }, |it| it.commit(&next));
     }
 }
@@ -170,7 +193,8 @@ fn no_full_disk_and_no_power_cut_loses_a_block() {
         let (folder, device) = (tempfile::tempdir().unwrap(), Arc::default());
         let store = Subject::open(folder.path(), &device);
         let (model, random) = (content(&store).unwrap(), StdRng::seed_from_u64(seed() + run));
-        let mut subject = Subject { store, device, model, random, faults: (0, 0) };
+        let mut subject =
+            Subject { store, device, model, marks: BTreeMap::new(), random, faults: (0, 0) };
         for round in 0..3 {
             (0..3).for_each(|_| subject.commit(|_, _, random| random.random_ratio(1, 8)));
             let oldest = subject.store.shards().first().map(|it| Part::Shard(it.number));
@@ -204,7 +228,7 @@ fn received(dir: &Path, may_shard: bool) -> ShardedStore {
 fn a_large_state_arrives_in_shards_unless_an_older_release_must_read_it() {
     let [new, old] = [0; 2].map(|_| tempfile::tempdir().unwrap());
     let (sharded, whole) = (received(new.path(), true), received(old.path(), false));
-    assert_eq!((sharded.shards().len(), sharded.head_size().unwrap().1), (6, 0));
+    assert_eq!((sharded.shards().len(), sharded.head_size().unwrap().1), (5, 0));
     assert_eq!((whole.shards().len(), whole.head_size().unwrap().1), (0, 100));
     assert!(content(&sharded).unwrap() == content(&whole).unwrap());
     assert!(recovered(&image(new.path())) == content(&whole).unwrap());

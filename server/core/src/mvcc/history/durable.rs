@@ -182,13 +182,6 @@ impl History {
         parts.directory.dirty() + parts.replaced.len()
     }
 
-    /// The most blocks that have several live records.
-    pub(crate) fn shared_blocks_max(&self) -> u64 {
-        let parts = self.parts();
-        let sums = parts.directory.sums();
-        sums.blocks.min(sums.records - sums.blocks)
-    }
-
     /// Number of live records.
     pub(crate) fn live_records(&self) -> u64 {
         let parts = self.parts();

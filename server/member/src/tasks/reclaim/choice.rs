@@ -8,13 +8,11 @@ use crate::limits::{
     RECLAIM_COMPACTED_PERCENT, RECLAIM_DEAD_ONE_IN, RECLAIM_RATIO_PERCENT, RECLAIM_THOROUGH_ONE_IN,
 };
 
-/// How hard to try, if a client has asked or not. A copy takes the reserve only if space is short anyway.
+/// How hard to try, if a client has asked or not. A copy takes the last bytes only if space is short anyway.
 pub(super) fn effort(room: Room, is_asked: bool) -> Effort {
-    let (room_bytes, dead_one_in) = if is_asked || room.is_short() {
-        (room.entry_bytes(), RECLAIM_THOROUGH_ONE_IN)
-    } else {
-        (room.growth_bytes(), RECLAIM_DEAD_ONE_IN)
-    };
+    let room_bytes = if room.is_short() { room.freeing_bytes } else { room.entry_bytes() };
+    let is_thorough = is_asked || room.is_short();
+    let dead_one_in = if is_thorough { RECLAIM_THOROUGH_ONE_IN } else { RECLAIM_DEAD_ONE_IN };
     Effort { plan: room.plan, room_bytes, dead_one_in }
 }
 

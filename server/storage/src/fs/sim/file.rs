@@ -95,7 +95,8 @@ impl File {
 
     /// `number` is the sequence number of this sync.
     pub(super) fn sync(&mut self, number: u64) {
-        if !self.dirty.is_empty() {
+        // Zeros that prepare a file for later writes are no news.
+        if self.dirty.keys().any(|at| self.sectors.contains_key(at)) {
             self.newest = (number, self.dirty.keys().copied().collect());
         }
         self.dirty.clear();

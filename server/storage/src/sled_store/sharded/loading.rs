@@ -59,7 +59,7 @@ impl Loading {
             return Err(StoreError::Corrupt("the snapshot is ahead of its meta".to_owned()));
         }
         for (id, row) in self.shards.rows() {
-            row.map_or(Ok(()), |row| self.head.row(Table::Shard, &id, &row))?;
+            self.head.row(Table::Shard, &id, &row)?;
         }
         let head = self.head.finish(head_meta(meta, self.shards.counts(&Change::default()))?)?;
         ShardedStore::of(Arc::new(head), self.shards, self.writer, Vec::new())

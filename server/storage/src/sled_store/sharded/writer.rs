@@ -10,7 +10,7 @@ use super::MayShard;
 use crate::sled_store::SledStore;
 use crate::sled_store::pace::Pace;
 use crate::sled_store::shard::{Shard, leading};
-use crate::sled_store::shards::{Change, Named, Row};
+use crate::sled_store::shards::{Change, Named, Rows};
 
 const SHARDS: &str = "shards";
 
@@ -62,11 +62,12 @@ impl Writer {
                     self.next_number += 1;
                     let dir = self.dir.join(number.to_string());
                     created.push(dir.clone());
-                    (number, Named::new(Arc::new(Shard::open(&dir, &self.pace)?), Row::default()))
+                    (number, Named::new(Arc::new(Shard::open(&dir, &self.pace)?), Rows::default()))
                 }
             };
             let (count, bytes) = leading(blocks, limit - named.bytes, |(_, it)| it.len() as u64);
-            let (end, entries) = named.shard.append(named.row.end, &blocks[..count], &self.pace)?;
+            let (end, entries) =
+                named.shard.append(named.rows.end, &blocks[..count], &self.pace)?;
             change.append(number, named.clone(), end, entries);
             blocks = &blocks[count..];
             named.bytes += bytes;
