@@ -272,20 +272,20 @@ mod tests {
     fn the_ballast_goes_only_if_that_helps_and_comes_back() {
         let disk = SimDisk::new();
         let watch = watch(&disk);
-        assert_eq!((watch.measure().unwrap().level, used(&disk)), (Level::Plenty, 8));
+        assert_eq!((watch.measure().unwrap().level, used(&disk)), (Level::Plenty, 16));
         disk.set_free(15 * GRAIN);
         assert_eq!(watch.measure().unwrap().level, Level::Low);
         disk.set_free(GRAIN);
         assert_eq!(watch.measure().unwrap().level, Level::Critical);
-        assert!(watch.make_room(GRAIN) && !watch.make_room(10 * GRAIN) && used(&disk) == 8);
-        assert!(watch.make_room(9 * GRAIN) && used(&disk) == 0);
+        assert!(watch.make_room(GRAIN) && !watch.make_room(18 * GRAIN) && used(&disk) == 16);
+        assert!(watch.make_room(17 * GRAIN) && used(&disk) == 0);
         watch.measure().unwrap();
         assert_eq!(used(&disk), 0, "it would take the room again");
         disk.set_capacity(None);
         watch.measure().unwrap();
         disk.set_free(0);
         self::watch(&disk).make_room_for_start().unwrap();
-        assert_eq!(disk.free_bytes().unwrap(), 8 * GRAIN, "the next start finds it");
+        assert_eq!(disk.free_bytes().unwrap(), 16 * GRAIN, "the next start finds it");
     }
 
     #[test]

@@ -144,10 +144,12 @@ impl Plan {
         4 * self.grain
     }
 
-    /// Free bytes for a start. sled writes its page tables, and fills the last segment of each database.
+    /// Free bytes for a start, and for a few more unless the volume is tiny. sled writes its page tables, and fills the last
+    /// segment of each database.
     #[must_use]
     pub fn ballast_bytes(self, own_bytes: u64) -> u64 {
-        2 * self.spare_bytes() + (own_bytes / 32).min(8 * UNIT_BYTES_MAX) / self.grain * self.grain
+        let more = self.unit.min(2 * self.spare_bytes()) + (own_bytes / 32).min(8 * UNIT_BYTES_MAX);
+        2 * self.spare_bytes() + more / self.grain * self.grain
     }
 
     /// Free bytes below which a member accepts no entries.
