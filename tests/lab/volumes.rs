@@ -17,6 +17,7 @@ use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::isolate::in_private_mounts;
 use kvd_kit::{settings, wait};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::metric;
 use kvd_tests::http;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
@@ -51,7 +52,14 @@ fn on_folders(paths: &[PathBuf], test: impl FnOnce(Writer<'_>) -> Result<()>) ->
     // The smallest of three members may become full, which leaves the outcome of its clients' writes unknown.
     let caller = Caller::new(&cluster.endpoints()[paths.len() / 2..])?;
     let random = StdRng::seed_from_u64(settings::seed());
-    let writer = Writer { cluster: &mut cluster, caller, random, kept: BTreeMap::new(), next: 0 };
+    let writer = Writer {
+        cluster: &mut cluster,
+        caller,
+        random,
+        kept: BTreeMap::new(),
+        next: 0,
+        padding: String::new(),
+    };
     test(writer).inspect_err(|_| {
         cluster.members().iter().for_each(|member| eprintln!("{}", member.tail()));
         let _sizes = Command::new("du").args(["--all", "--threshold=200K"]).args(paths).status();
@@ -66,6 +74,8 @@ struct Writer<'a> {
     /// The seed and the length of each key's value.
     kept: BTreeMap<String, (u64, usize)>,
     next: u64,
+    /// The end of each key.
+    padding: String,
 }
 
 fn value((seed, bytes): (u64, usize)) -> Vec<u8> {
@@ -103,7 +113,7 @@ impl Writer<'_> {
                 let old = |keys: u64| {
                     self.random.random_range(0..keys / AT_ONCE as u64) * AT_ONCE as u64 + turn + 1
                 };
-                let key = format!("/registry/{:08}", keys.map_or(self.next, old));
+                let key = format!("/registry/{:08}{}", keys.map_or(self.next, old), self.padding);
                 let value = (self.next, bytes(&mut self.random));
                 sum += value.1;
                 puts.insert(key, value);
@@ -130,13 +140,17 @@ impl Writer<'_> {
             1 => self.kept.keys().take(self.kept.len().div_ceil(2)).cloned().collect(),
             _ => self.kept.keys().filter(|_| self.random.random()).cloned().collect(),
         };
+        self.delete_keys(&gone, way < 2)
+    }
+
+    fn delete_keys(&mut self, gone: &[String], is_range: bool) -> Result<()> {
         let delete = |first: &String, last: &String| {
             let (key, range_end) = (first.clone().into(), format!("{last}\0").into());
             Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, ..Default::default() })
         };
-        let deletes: Vec<_> = match (way, gone.first().zip(gone.last())) {
-            (0 | 1, Some((first, last))) => vec![delete(first, last)],
-            _ => gone.iter().map(|key| delete(key, key)).collect(),
+        let deletes: Vec<_> = match gone.first().zip(gone.last()).filter(|_| is_range) {
+            Some((first, last)) => vec![delete(first, last)],
+            None => gone.iter().map(|key| delete(key, key)).collect(),
         };
         for some in deletes.chunks(128) {
             ensure!(self.send(vec![some.to_vec()])? == [true], "a delete was refused");
@@ -254,6 +268,35 @@ fn a_full_member_recovers_once_the_others_have_less_data() -> Result<()> {
         let caller = Caller::new(&writer.cluster.endpoints())?;
         wait::ok("the small member serves", || Ok(caller.raw_get(&small, "x", false)?))?;
         writer.cluster.members()[0].wait_log("the state was deleted")?;
+        writer.ensure_kept()
+    })
+}
+
+/// Tombstones are as large as such keys. A start must not let writes into their reserve, and another program takes it.
+#[test]
+fn keys_are_deleted_in_parts_if_their_reserve_is_gone() -> Result<()> {
+    on_private_volumes(&[32], |mut writer| {
+        writer.padding = "k".repeat(1000);
+        let mut counts = Vec::new();
+        for _ in 0..4 {
+            while writer.put(|_| 1, None)? {}
+            counts.push(writer.kept.len());
+            writer.cluster.member(0).restart()?;
+        }
+        ensure!(counts[3] < counts[0] + counts[0] / 16, "starts make room: {counts:?}");
+        let (member, endpoint) = (&writer.cluster.members()[0], &writer.cluster.endpoints()[0]);
+        let free = || metric(endpoint, "kvd_disk_free_bytes")?.context("a metric");
+        let left = 7 << 20;
+        std::fs::write(member.data_dir().join("other"), vec![1; usize::try_from(free()? - left)?])?;
+        wait::until("the member has noticed it", || Ok(free()? <= left))?;
+        let refusal = writer.delete(0).err().context("no compaction could follow")?;
+        ensure!(refusal.to_string().contains("delete a part"), "{refusal}");
+        let keys: Vec<_> = writer.kept.keys().cloned().collect();
+        for part in keys.chunks(keys.len() / 8) {
+            wait::ok("a part is deleted", || writer.delete_keys(part, true))?;
+            writer.compact()?;
+        }
+        wait::until("writes are back", || writer.put(|_| 1, None))?;
         writer.ensure_kept()
     })
 }

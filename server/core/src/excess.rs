@@ -54,6 +54,11 @@ pub enum Excess {
     /// See [`ALARMS_MAX`].
     #[error("{ALARMS_MAX} alarms are raised, and this one names no member: disarm some first")]
     Alarms,
+    /// A member must store the tombstones before it can compact them.
+    #[error(
+        "the disk has no room to delete so many keys at once: delete a part of them, compact, and repeat"
+    )]
+    Tombstones,
 }
 
 /// Refuses a command that would exceed a limit in this state.

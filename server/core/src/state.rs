@@ -293,10 +293,7 @@ impl State {
 
     /// The most bytes of tombstones that deleting all keys would add to the history.
     pub fn tombstone_bytes(&self) -> u64 {
-        /// The key's tag and length, its revision, and the record's head in its block.
-        const OVERHEAD_BYTES: u64 = 20;
-        let keys = self.shared.read();
-        keys.index.live_key_bytes() + OVERHEAD_BYTES * keys.index.live_keys()
+        self.shared.read().index.tombstone_bytes()
     }
 
     /// Number of leases.

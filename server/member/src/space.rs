@@ -3,14 +3,14 @@
 
 mod fit;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_proto::peer::{self, Report};
 use kvd_storage::log::RaftLog;
-use kvd_storage::space::{Level, Measured, SpaceWatch, stored};
+use kvd_storage::space::{Level, Measured, SpaceWatch, owed, stored};
 use tokio::time::{Instant, sleep};
 
 use self::fit::{Fit, Offer, of_quorum};
@@ -30,6 +30,8 @@ pub(crate) struct Space {
     credit: Mutex<(u64, Instant)>,
     /// Bytes of admitted writes that have no outcome yet.
     admitted: AtomicU64,
+    /// Whether this member may give its state up, so that no other member must rely on it.
+    pub(crate) is_stuck: AtomicBool,
 }
 
 /// The findings of the task that frees space.
@@ -60,7 +62,17 @@ impl Space {
     ) -> Self {
         let store = Mutex::new(StoreUse { overhead_bytes: 0, freed: Some(Revision(0)) });
         let (credit, admitted) = (Mutex::new((0, Instant::now())), AtomicU64::new(0));
-        Self { volume, log, raft, peers, published, store, credit, admitted }
+        Self {
+            volume,
+            log,
+            raft,
+            peers,
+            published,
+            store,
+            credit,
+            admitted,
+            is_stuck: AtomicBool::new(false),
+        }
     }
 
     /// Admits a write of so many bytes; `None` if there is no room. Waits up to the limit while room is about to appear.
@@ -80,6 +92,32 @@ impl Space {
         }
     }
 
+    /// Admits the entry of a write that adds no data. Waits up to the limit while the log has too much else for this volume.
+    pub(crate) async fn pace(&self, bytes: u64, limit: Duration) -> Option<Admitted<'_>> {
+        let deadline = Instant::now() + limit;
+        loop {
+            let Measured { room, stored } = self.volume.measured();
+            let before = self.log.bytes_after(stored) + self.admitted.load(Ordering::Relaxed);
+            let slack = room.plan.slack_bytes();
+            if before <= slack || owed(before + bytes, slack) <= room.entry_bytes() {
+                self.admitted.fetch_add(bytes, Ordering::Relaxed);
+                return Some(Admitted(&self.admitted, bytes));
+            } else if Instant::now() >= deadline {
+                return None;
+            }
+            sleep(self.peers.unknown_distance().retry()).await;
+        }
+    }
+
+    /// Bytes of tombstones for which no quorum has room.
+    pub(crate) fn undeletable_bytes(&self) -> u64 {
+        let voters = self.raft.voters();
+        let rooms = voters.iter().filter_map(|voter| self.room(*voter));
+        let mut all: Vec<u64> = rooms.map(|room| room.undeletable_bytes).collect();
+        all.sort_unstable();
+        all.get(voters.len() / 2).copied().unwrap_or(0)
+    }
+
     /// Whether every write that adds data is refused.
     pub(crate) fn is_full(&self) -> bool {
         self.fit(0) == Fit::No
@@ -94,7 +132,8 @@ impl Space {
             stored: index.0,
             slack_bytes: room.plan.slack_bytes(),
             freed_revision: store.freed.map(|revision| revision.0),
-            applied: view.at().index.0,
+            applied: if self.is_stuck.load(Ordering::Relaxed) { 0 } else { view.at().index.0 },
+            undeletable_bytes: room.undeletable_bytes,
             state_bytes: view.stored_bytes() + stored(store.overhead_bytes),
         }
     }
@@ -102,6 +141,13 @@ impl Space {
     /// The findings of the task that frees space.
     pub(crate) fn store(&self) -> MutexGuard<'_, StoreUse> {
         self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn room(&self, member: MemberId) -> Option<peer::Room> {
+        if member == self.raft.own_id() {
+            return Some(self.report());
+        }
+        Some(room_of(self.peers.present(self.peers.table().get(&member)?)?))
     }
 
     fn fit(&self, bytes: u64) -> Fit {
@@ -124,17 +170,13 @@ impl Space {
         if self.volume.room().level == Level::Critical {
             return Fit::No;
         }
-        let (own, voters) = (self.raft.own_id(), self.raft.voters());
+        let voters = self.raft.voters();
         let compacted = self.published.view().compacted().unwrap_or_default();
         // The other members admit writes too, which this one does not see.
         let members = voters.len().max(1) as u64;
         let admitted = members * self.admitted.load(Ordering::Relaxed);
         let offer = |member: MemberId| {
-            let room = if member == own {
-                self.report()
-            } else {
-                room_of(self.peers.present(self.peers.table().get(&member)?)?)
-            };
+            let room = self.room(member)?;
             Some(Offer {
                 growth_bytes: room.growth_bytes,
                 slack_bytes: room.slack_bytes,

@@ -148,7 +148,7 @@ fn ending_for(
     if told_to_stop.is_begun() {
         bail!("{reason}");
     } else if reason.is::<Restart>() {
-        tracing::warn!(%reason, "restarting to repair the log");
+        tracing::warn!(%reason, "restarting to go on with the data of the other members");
     } else if has_suspect_state(&config.data_dir) {
         tracing::error!(%reason, "restarting to repair the state");
     } else {

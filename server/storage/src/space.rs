@@ -44,6 +44,8 @@ pub struct SpaceWatch {
 
 struct Known {
     measured: Measured,
+    /// The volumes of the state and of the log at that time.
+    volumes: (Volume, Option<Volume>),
     durable: Contents,
     in_flight: Contents,
     shortages: u64,
@@ -67,10 +69,11 @@ impl SpaceWatch {
         let ballast = Ballast::open(&*disk, ballast)?;
         let (state, log) = (Device::new(Arc::clone(&disk)), log.map(Device::new));
         let mut devices = Devices { state, log, ballast };
-        let room = devices.assess(grain, Removal::default(), Level::Plenty)?;
+        let volumes = devices.measure(grain)?;
+        let room = Room::assess(grain, volumes.0, volumes.1, Removal::default(), Level::Plenty);
         let (durable, in_flight, shortages) = Default::default();
-        let known =
-            Known { measured: Measured { room, stored: Index(0) }, durable, in_flight, shortages };
+        let measured = Measured { room, stored: Index(0) };
+        let known = Known { measured, volumes, durable, in_flight, shortages };
         Ok(Self { grain, known: Mutex::new(known), devices: Mutex::new(devices), disk })
     }
 
@@ -107,6 +110,13 @@ impl SpaceWatch {
         self.room().plan
     }
 
+    /// Notes a state that is whole in its store, and reserves room for its removal at once.
+    pub fn note_state(&self, contents: Contents) {
+        let mut known = self.known();
+        (known.durable, known.in_flight) = (contents, contents);
+        known.assess(self.grain, contents);
+    }
+
     /// Notes that a checkpoint was cut.
     pub fn begin_checkpoint(&self, contents: Contents) {
         self.known().in_flight = contents;
@@ -121,9 +131,16 @@ impl SpaceWatch {
     /// Measures. While there is plenty of room, also lets the ballast follow the member's files.
     pub fn measure(&self) -> io::Result<Room> {
         let mut devices = self.devices();
-        let (before, contents) = (self.room().level, self.known().durable);
-        let room = devices.assess(self.grain, contents.removal, before)?;
-        self.known().measured = Measured { room, stored: contents.index };
+        let room = loop {
+            let contents = self.known().durable;
+            let volumes = devices.measure(self.grain)?;
+            let mut known = self.known();
+            // Otherwise the volumes may be older than the checkpoint.
+            if known.durable == contents {
+                known.volumes = volumes;
+                break known.assess(self.grain, contents);
+            }
+        };
         let Devices { state, ballast, .. } = &mut *devices;
         let wanted = room.plan.ballast_bytes(state.volume.own_bytes);
         let missing = wanted.saturating_sub(ballast.bytes);
@@ -171,11 +188,19 @@ impl SpaceWatch {
     }
 }
 
+impl Known {
+    fn assess(&mut self, grain: u64, contents: Contents) -> Room {
+        let ((state, log), before) = (self.volumes, self.measured.room.level);
+        let room = Room::assess(grain, state, log, contents.removal, before);
+        self.measured = Measured { room, stored: contents.index };
+        room
+    }
+}
+
 impl Devices {
-    fn assess(&mut self, grain: u64, removal: Removal, before: Level) -> io::Result<Room> {
+    fn measure(&mut self, grain: u64) -> io::Result<(Volume, Option<Volume>)> {
         let log = self.log.as_mut().map(|log| log.measure(grain)).transpose()?;
-        let state = Volume { ballast_bytes: self.ballast.bytes, ..self.state.measure(grain)? };
-        Ok(Room::assess(grain, state, log, removal, before))
+        Ok((Volume { ballast_bytes: self.ballast.bytes, ..self.state.measure(grain)? }, log))
     }
 }
 
@@ -294,8 +319,8 @@ mod tests {
         disk.set_free(1000 * GRAIN);
         let watch = watch(&disk);
         let removal = Removal { tombstone_bytes: 1000 * GRAIN, mark_bytes: 0 };
-        watch.begin_checkpoint(Contents { index: Index(5), removal });
-        watch.end_checkpoint();
+        watch.note_state(Contents { index: Index(5), removal });
+        assert_eq!(watch.room().level, Level::Low, "a start must not wait for a measurement");
         watch.begin_checkpoint(Contents { index: Index(9), removal: Removal::default() });
         assert_eq!(
             (watch.measure().unwrap().level, watch.measured().stored),

@@ -11,6 +11,7 @@ use thin_vec::ThinVec;
 
 use super::tree::{Live, Tree};
 use crate::ids::{ChangeId, LeaseId, Revision};
+use crate::limits::TOMBSTONE_BYTES;
 use crate::meter;
 use crate::mutants::{Mutant, active};
 use crate::outcome::Fatal;
@@ -178,9 +179,9 @@ impl KeyIndex {
         self.live_keys
     }
 
-    /// Bytes of the live keys, without their values.
-    pub(crate) fn live_key_bytes(&self) -> u64 {
-        self.live_key_bytes
+    /// The most bytes that deleting all keys would add to the history.
+    pub(crate) fn tombstone_bytes(&self) -> u64 {
+        self.live_key_bytes + TOMBSTONE_BYTES * self.live_keys()
     }
 
     /// Bytes of all records in the index.

@@ -3,6 +3,8 @@
 //!
 //! This decides nothing for good: other entries can come first, and the state machine checks again.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 
 use super::{Access, ReadError, View};
@@ -12,6 +14,7 @@ use crate::admission::{
 use crate::auth::{Auth, AuthError, Need};
 use crate::command::{Actor, Command, Proposal};
 use crate::ids::{LeaseId, LogId};
+use crate::limits::TOMBSTONE_BYTES;
 use crate::mutants::{Mutant, active};
 use crate::mvcc::answer::{Answers, Op};
 use crate::mvcc::read::Reader;
@@ -78,6 +81,28 @@ impl View {
             | Command::Dictionary(_)
             | Command::ReserveSeat(_) => Ok(()),
         })
+    }
+
+    /// The bytes of the tombstones that a client's deletes would add, and of those for all keys.
+    pub fn tombstone_bytes(
+        &self,
+        command: &Command,
+        access: Access,
+    ) -> Result<(u64, u64), ReadError> {
+        let (reader, mut bytes) = (self.reader(access), 0);
+        let ops = match command {
+            Command::DeleteRange(delete) => vec![Op::DeleteRange(delete)],
+            Command::Txn(txn) => txn::plan(&reader, txn)?.map_or_else(|_| Vec::new(), |it| it.ops),
+            _ => Vec::new(),
+        };
+        for op in ops {
+            let Op::DeleteRange(delete) = op else { continue };
+            reader.walk(&delete.range, self.revision(), None, |found| {
+                bytes += TOMBSTONE_BYTES + found.key.len() as u64;
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        Ok((bytes, self.parts.shared.read().index.tombstone_bytes()))
     }
 
     /// Refuses a command that the user has no right to.

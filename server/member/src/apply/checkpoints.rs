@@ -58,8 +58,7 @@ impl ApplyWorker {
 
     /// Tells the watch of free space of a state that is whole in its store.
     pub(super) fn note_stored(&self) {
-        self.volume.begin_checkpoint(self.contents());
-        self.volume.end_checkpoint();
+        self.volume.note_state(self.contents());
     }
 
     fn contents(&self) -> Contents {

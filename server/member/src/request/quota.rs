@@ -9,6 +9,9 @@ use crate::limits::QUOTA_WARNING_PERCENT;
 /// The quota in bytes if the flag is 0; etcd's default.
 const QUOTA_DEFAULT: i64 = 2 << 30;
 
+/// The total size of an empty etcd. Scripts that read it from etcdctl expect at least kilobytes.
+const EMPTY_BYTES: u64 = 20 << 10;
+
 /// Tells how close the store is to its quota.
 #[derive(Clone)]
 pub(crate) struct Quota {
@@ -44,6 +47,6 @@ impl Quota {
     /// only up to the level of the first warning.
     pub(crate) fn total_bytes(&self, view: &View, garbage_bytes: u64) -> u64 {
         let warning = self.bytes.map_or(u64::MAX, |quota| quota / 100 * QUOTA_WARNING_PERCENT);
-        (view.in_use_bytes() + garbage_bytes).min(warning).max(view.in_use_bytes())
+        (view.in_use_bytes() + garbage_bytes).max(EMPTY_BYTES).min(warning).max(view.in_use_bytes())
     }
 }

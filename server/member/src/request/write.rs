@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_core::auth::Need;
 use kvd_core::command::{Actor, AlarmChange, AlarmKind, Command, Proposal, TxnOp};
-use kvd_core::excess::check_command;
+use kvd_core::excess::{Excess, check_command};
 use kvd_core::limits::{KEY_WORK, TXN_WORK_MAX};
 use kvd_core::meter::Cost;
 use kvd_core::outcome::{Applied, Hold, Rejection};
@@ -164,7 +164,7 @@ impl Writer {
         &self,
         caller: &Caller,
         command: Command,
-        _room: Option<Admitted<'_>>,
+        room: Option<Admitted<'_>>,
     ) -> Result<(Applied, Share), RequestError> {
         self.availability.check(caller)?;
         self.availability.belongs().await?;
@@ -181,7 +181,7 @@ impl Writer {
         // Only the token. The entry carries it, but a request that is answered from memory has no entry.
         permit(&self.cluster.view(), caller, Vec::new)?;
         let audited = audit::Write::begin(caller, &command);
-        let applied = self.screen_and_propose(caller, command).await;
+        let applied = self.screen_and_propose(caller, command, room.is_some()).await;
         if let Some(write) = audited {
             write.end(&applied);
         }
@@ -202,6 +202,7 @@ impl Writer {
         &self,
         caller: &Caller,
         command: Command,
+        has_room: bool,
     ) -> Result<(Applied, Share), RequestError> {
         let proposal = Arc::new(self.proposal(caller, command));
         let encoded = self.proposer.encode(&proposal)?;
@@ -234,8 +235,18 @@ impl Writer {
         if lacks_role(&view, proposal.actor.as_ref()) {
             self.roleless_writes.take(Instant::now())?;
         }
+        let is_short = !has_room && self.cluster.space.volume.room().is_short();
+        if is_short {
+            Box::pin(self.check_tombstones(flow, &view, &proposal)).await?;
+        }
         // The View would hold up compaction.
         drop(view);
+        let _room = if is_short {
+            let paced = Box::pin(self.cluster.space.pace(encoded.len() as u64, self.timeout));
+            Some(paced.await.ok_or(Unavailable::TooManyRequests)?)
+        } else {
+            None
+        };
         let compressed = self.compression.encode(flow, &proposal).await;
         // Its keys and values are parts of the connection's buffer.
         drop(proposal);
@@ -261,6 +272,30 @@ impl Writer {
             tokio::spawn(proposed).await.map_err(|_ended| Unavailable::Timeout)??
         };
         self.cover(applied, share)
+    }
+
+    /// Refuses deletes whose tombstones do not fit on a quorum: no compaction could follow them. Small ones always pass.
+    async fn check_tombstones(
+        &self,
+        flow: Flow,
+        view: &View,
+        proposal: &Arc<Proposal>,
+    ) -> Result<(), RequestError> {
+        let (space, proposal) = (&self.cluster.space, Arc::clone(proposal));
+        let undeletable = space.undeletable_bytes();
+        if undeletable == 0 {
+            return Ok(());
+        }
+        let count =
+            move |view: &View, access| view.tombstone_bytes(&proposal.command, access).map(Ok);
+        let (bytes, all) = self
+            .reader
+            .measured(flow, view, Cost::ANY, &Arc::new(count))
+            .await?
+            .0
+            .unwrap_or_default();
+        let fits = bytes <= all.saturating_sub(undeletable).max(space.volume.plan().grain_bytes());
+        if fits { Ok(()) } else { Err(Excess::Tombstones.into()) }
     }
 
     fn proposal(&self, caller: &Caller, command: Command) -> Proposal {

@@ -1,8 +1,12 @@
 //! The way out for a member that has no room to catch up: neither for the entries that lead to the deletes, nor for a newer
 //! state beside its own. Once a quorum of the others has newer states that would fit in place of its own, it deletes its
 //! own and restarts, which fetches one. Its log and its vote stay.
+//!
+//! A member reports no state from its first shortage on, for longer than a report counts. So members that are all stuck
+//! never rely on each other.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -48,6 +52,7 @@ impl Outgrown {
         let progress = (applied, volume.measured().stored);
         let is_stuck =
             self.standstill.lasts(progress, volume.shortages(), now, situation.timing.hiccup());
+        space.is_stuck.store(self.standstill.since.is_some(), Ordering::Relaxed);
         // A whole log would rebuild the same state.
         if !is_stuck || raft.purged() == Index(0) {
             return None;
@@ -114,7 +119,8 @@ impl Standstill {
 /// The bytes of the largest state among the other voters, each given with its last entry, if a quorum of all voters has
 /// everything that this member has applied.
 fn successor_bytes(others: &[(Index, u64)], voters: usize, applied: Index) -> Option<u64> {
-    let newer = others.iter().filter(|(index, _)| *index >= applied).map(|(_, bytes)| *bytes);
+    let newer =
+        others.iter().filter(|(index, _)| *index >= applied.max(Index(1))).map(|(_, bytes)| *bytes);
     newer.clone().max().filter(|_| 2 * newer.count() > voters)
 }
 

@@ -106,7 +106,7 @@ impl Reclaim {
         mut changes: watch::Receiver<()>,
     ) -> Result<(), ReclaimError> {
         let (published, mut rest) = (self.applier.published().clone(), Duration::ZERO);
-        let mut next = published.applied().next();
+        let (mut next, mut is_told) = (published.applied().next(), false);
         loop {
             let was_compacting = self.applier.pins().is_compacting();
             // Writes may wait for the garbage of the next compaction.
@@ -137,6 +137,12 @@ impl Reclaim {
                 continue;
             }
             let done = self.free(!askers.is_empty()).await;
+            let is_stuck = matches!(done, Err(ReclaimError::NoSpace)) && self.room().is_short();
+            if !std::mem::replace(&mut is_told, is_stuck) && is_stuck {
+                tracing::warn!(
+                    "the disk has no room to move live data: delete more keys, and compact"
+                );
+            }
             match &done {
                 Err(ReclaimError::Fatal(_)) => return done,
                 Err(reason) => tracing::debug!(%reason, "more disk space will be freed later"),

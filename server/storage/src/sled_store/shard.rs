@@ -75,7 +75,12 @@ impl Shard {
         }
         std::fs::create_dir_all(dir).map_err(refused)?;
         device::read_through(dir).map_err(failed)?;
-        let tree = opening::open_sled(dir, CACHE_BYTES)?;
+        let tree = opening::open_sled(dir, CACHE_BYTES).map_err(|error| match error.into() {
+            StoreError::Corrupt(why) => {
+                StoreError::Corrupt(format!("shard {}: {why}", dir.display()))
+            }
+            other => other,
+        })?;
         let device = Device::new(dir).map_err(failed)?;
         for parent in dir.ancestors().skip(1).take(2) {
             std::fs::File::open(parent).and_then(|it| it.sync_all()).map_err(failed)?;

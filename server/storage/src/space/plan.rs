@@ -194,6 +194,9 @@ pub struct Room {
     /// Bytes for a copy that frees space. It may take all, the ballast too: without that copy, the member would stay
     /// full for good.
     pub freeing_bytes: u64,
+    /// Bytes of tombstones for which there is no room. It is zero unless the reserve was taken by a restore, or by another
+    /// program.
+    pub undeletable_bytes: u64,
 }
 
 impl Room {
@@ -212,6 +215,8 @@ impl Room {
         let plan = Plan { log_unit: plan.unit.min(of_log.unit), ..plan };
         let freeing_bytes =
             state.free_bytes.saturating_add(state.ballast_bytes).saturating_sub(plan.spare_bytes());
+        let deletable = state.free_bytes.saturating_sub(plan.critical_bytes()) / 17 * 16;
+        let undeletable_bytes = removal.tombstone_bytes.saturating_sub(deletable);
         let room = |volume: Volume, low_bytes: u64, is_of_log| {
             let free_bytes = volume.free_bytes;
             let is_above =
@@ -223,7 +228,7 @@ impl Room {
             } else {
                 Level::Plenty
             };
-            Self { plan, level, free_bytes, low_bytes, is_of_log, freeing_bytes }
+            Self { plan, level, free_bytes, low_bytes, is_of_log, freeing_bytes, undeletable_bytes }
         };
         let of_state = room(state, plan.low_bytes(removal), false);
         let of_log = log.map(|log| room(log, plan.low_bytes_of_log(), true));
@@ -303,6 +308,11 @@ mod tests {
             Room::assess(GRAIN_BYTES, volume, None, removal, Level::Plenty).level
         };
         assert_eq!([level(60), level(70)], [Level::Plenty, Level::Low]);
+        let undeletable = |tombstones: u64| {
+            let removal = Removal { tombstone_bytes: tombstones * MIB, mark_bytes: 0 };
+            Room::assess(GRAIN_BYTES, volume, None, removal, Level::Plenty).undeletable_bytes / MIB
+        };
+        assert_eq!([undeletable(70), undeletable(100)], [0, 11]);
     }
 
     #[test]
