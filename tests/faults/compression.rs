@@ -5,10 +5,12 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use kvd_client::proto::etcdserverpb::CompactionRequest;
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::{programs, wait};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::metric;
 use kvd_tests::values::{OBJECT_BYTES, file_bytes, object, state_dir, value_files};
 
 const OBJECTS: u64 = 600;
@@ -114,6 +116,31 @@ fn a_restored_store_is_converted_and_a_kill_meanwhile_loses_nothing() -> Result<
     ensure_whole(&endpoint)?;
     assert_eq!(hash(&endpoint)?, hash(&plain.endpoints()[0])?);
     Ok(())
+}
+
+#[test]
+fn a_snapshot_has_no_value_that_was_compacted_away() -> Result<()> {
+    let (directory, cluster) = (tempfile::tempdir()?, Cluster::start(&Program::kvd()?, 1, &[])?);
+    let (caller, file) = (Caller::new(&cluster.endpoints())?, directory.path().join("s.db"));
+    let secret = |password: &str| [&object(0)[..], password.as_bytes()].concat();
+    // Only a dictionary makes such values as small.
+    let logged =
+        || metric(&cluster.endpoints()[0], "etcd_disk_wal_write_bytes_total")?.context("a metric");
+    wait::until("the value is a dictionary", || {
+        let before = logged()?;
+        caller.put("secret", secret("RETIRED"))?;
+        Ok((1..OBJECT_BYTES as u64 / 2).contains(&(logged()? - before)))
+    })?;
+    let revision = caller.put("secret", secret("present"))?;
+    let compaction = CompactionRequest { revision, physical: true };
+    caller.run(async |client| client.compact(compaction).await)?;
+    let mut save = programs::command(programs::kvctl()?);
+    save.args(["--endpoints", &cluster.endpoints()[0], "snapshot", "save"]).arg(&file);
+    ensure!(save.output()?.status.success());
+    let saved = fs::read(&file)?;
+    let has = |password: &[u8]| saved.windows(password.len()).any(|it| it == password);
+    ensure!(has(b"present") && !has(b"RETIRED"), "the snapshot has an old password");
+    kvd_tests::snapshot::restore(&programs::kvctl()?, &file, directory.path(), &[]).map(drop)
 }
 
 /// The journal has the entries as they are, so it needs the dictionaries of the snapshot before it.

@@ -3,19 +3,16 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
-use kvd_client::proto::etcdserverpb::alarm_request::AlarmAction;
-use kvd_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvd_client::proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, PutResponse};
+use kvd_client::proto::etcdserverpb::{PutRequest, PutResponse};
 use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::codec::encode_proposal;
 use kvd_core::command::{Command, Entry, Proposal, Put};
 use kvd_core::ids::{LeaseId, LogId};
 use kvd_kit::cluster::{Cluster, Program};
-use kvd_kit::wait::{self, TIMEOUT};
+use kvd_kit::wait;
 use kvd_member::stores::Stores as _;
 use kvd_member::stores::sled::SledStores;
 use kvd_storage::datadir::DataDir;
@@ -36,12 +33,6 @@ const FOUND: &str = "the state of this member differs from the majority's";
 
 /// Logged by the others.
 const NAMED: &str = "the state of another member differs from the majority's";
-
-/// Members compare their states of every 1,024th entry, so these writes include such an entry.
-const WRITES_COMPARED: usize = 1_100;
-
-/// Attempts to write, after which a test fails.
-const WRITES_MAX: usize = 4 * 1024;
 
 /// A cluster in which one former follower has a wrong value under `k`, or will have when it is started.
 fn forged(count: usize) -> anyhow::Result<(Cluster, usize)> {
@@ -108,22 +99,6 @@ fn forge(data_dir: &Path) -> anyhow::Result<()> {
     stores.live().commit(&checkpoint).map_err(|error| anyhow!("{error}"))
 }
 
-/// Writes until the condition holds for the number of successful writes.
-fn write_until(caller: &Caller, holds: impl Fn(usize) -> bool) -> anyhow::Result<()> {
-    let mut written = 0;
-    for number in 0..WRITES_MAX {
-        if holds(written) {
-            return Ok(());
-        }
-        match caller.put(&format!("other/{}", number % 100), number.to_string()) {
-            Ok(_revision) => written += 1,
-            // On a busy machine, the cluster may lose its leader for a moment.
-            Err(error) => eprintln!("a write failed: {error:#}"),
-        }
-    }
-    bail!("not within {WRITES_MAX} writes");
-}
-
 /// Whether one member reports that another's state differs.
 fn differs(caller: &Caller, says: &str, of: &str) -> anyhow::Result<Option<u64>> {
     let id = caller.status(of)?.header.unwrap_or_default().member_id;
@@ -151,14 +126,12 @@ fn begin_put(endpoint: &str) -> anyhow::Result<()> {
 #[test]
 fn who_is_told_to_stop_does_not_start_itself_again() -> anyhow::Result<()> {
     let (mut cluster, victim) = forged(3)?;
-    cluster.member(victim).restart()?;
-    let mut others = cluster.endpoints();
-    begin_put(&others.remove(victim))?;
-    let caller = Caller::new(&others)?;
+    cluster.member(victim).spawn()?;
+    cluster.members()[victim].wait_log("serving client traffic")?;
+    begin_put(&cluster.endpoints()[victim])?;
     let says = |cluster: &Cluster, text: &str| {
         cluster.members()[victim].log().iter().any(|line| line.contains(text))
     };
-    write_until(&caller, |written| written > WRITES_COMPARED || says(&cluster, FOUND))?;
     cluster.members()[victim].wait_log(FOUND)?;
     cluster.members()[victim].wait_log("stopping: handing over leadership")?;
     let ended = cluster.member(victim).terminate()?;
@@ -172,18 +145,12 @@ fn who_is_told_to_stop_does_not_start_itself_again() -> anyhow::Result<()> {
 fn a_wrong_state_is_found_and_replaced_without_help() -> anyhow::Result<()> {
     let (mut cluster, victim) = forged(3)?;
     let endpoints = cluster.endpoints();
-    cluster.member(victim).restart()?;
-    let reply = Caller::new(&endpoints)?.raw_get(&endpoints[victim], "k", true)?;
-    ensure!(reply.kvs[0].value == "wrong", "the state was not forged: {reply:?}");
-
-    let mut others = endpoints.clone();
-    others.remove(victim);
-    let caller = Caller::new(&others)?;
-    let says = |member: usize, text: &str| {
-        cluster.members()[member].log().iter().any(|line| line.contains(text))
-    };
-    let pid = cluster.members()[victim].pid();
-    write_until(&caller, |written| written > WRITES_COMPARED || says(victim, FOUND))?;
+    cluster.member(victim).spawn()?;
+    let (caller, pid) = (Caller::new(&endpoints)?, cluster.members()[victim].pid());
+    // Nothing is written meanwhile.
+    let first =
+        wait::ok("the member serves", || Ok(caller.raw_get(&endpoints[victim], "k", false)?))?;
+    ensure!(first.kvs[0].value == "right", "the wrong state was served: {first:?}");
     cluster.members()[victim].wait_log(FOUND)?;
     for member in (0..endpoints.len()).filter(|member| *member != victim) {
         cluster.members()[member].wait_log(NAMED)?;
@@ -195,15 +162,6 @@ fn a_wrong_state_is_found_and_replaced_without_help() -> anyhow::Result<()> {
     cluster.members()[victim].wait_log("the state is the majority's")?;
     ensure!(cluster.members()[victim].pid() == pid, "somebody else started it again");
 
-    let alone = Caller::new(&endpoints[victim..=victim])?;
-    wait::until("the member serves again", || {
-        Ok(alone.raw_get(&endpoints[victim], "k", false).is_ok())
-    })
-    .with_context(|| cluster.members()[victim].tail())?;
-    let reply = alone.raw_get(&endpoints[victim], "k", true)?;
-    ensure!(reply.kvs[0].value == "right", "the wrong value is still there: {reply:?}");
-    // Beyond the next comparison of states.
-    write_until(&caller, |written| written > WRITES_COMPARED)?;
     Caller::new(&endpoints)?.ensure_same_hashes()?;
     for endpoint in &endpoints {
         let trusts = || Ok(differs(&caller, endpoint, &endpoints[victim])? == Some(0));
@@ -219,19 +177,13 @@ fn one_against_one_stops_writes_until_somebody_decides() -> anyhow::Result<()> {
     cluster.member(victim).restart()?;
     let caller = Caller::new(&cluster.endpoints())?;
     let right = cluster.endpoints()[1 - victim].clone();
-    let mut refused = None;
-    let deadline = Instant::now() + TIMEOUT;
-    for number in (0_u64..).take_while(|_| Instant::now() < deadline) {
-        let put = caller.raw_put(&right, &format!("other/{}", number % 100), b"v".to_vec());
-        // On a busy machine, the cluster may lose its leader for a moment.
-        if let Err(status) = put
-            && status.code() != Code::Unavailable
-        {
-            refused = Some(status);
-            break;
+    // The member has waited for the alarm before it became ready. On a busy machine, there may be no leader for a moment.
+    let refused = wait::some("a put has an outcome", || {
+        match caller.raw_put(&right, "other", b"v".to_vec()) {
+            Ok(_) => bail!("writes went on"),
+            Err(status) => Ok(Some(status).filter(|it| it.code() != Code::Unavailable)),
         }
-    }
-    let refused = refused.ok_or_else(|| anyhow!("writes went on"))?;
+    })?;
     ensure!(refused.code() == Code::DataLoss, "{refused:?}");
     ensure!(refused.message() == "etcdserver: corrupt cluster", "{refused:?}");
     let leader = caller.leader()?;
@@ -249,11 +201,5 @@ fn one_against_one_stops_writes_until_somebody_decides() -> anyhow::Result<()> {
     let reply = caller.raw_get(&cluster.endpoints()[victim], "k", false)?;
     ensure!(reply.kvs[0].value == "right", "not healed: {reply:?}");
     caller.ensure_same_hashes()?;
-    let (member_id, alarm) = (0, AlarmType::Corrupt.into());
-    let disarm = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
-    caller.run(
-        |client| async move { MaintenanceClient::new(client.channel()).alarm(disarm).await },
-    )?;
-    caller.put("k", "goes on")?;
-    Ok(())
+    wait::ok("the alarm is cleared", || caller.put("k", "goes on")).map(drop)
 }

@@ -128,6 +128,42 @@ fn a_majority_that_runs_is_not_left() -> anyhow::Result<()> {
     caller.ensure_same_hashes()
 }
 
+/// A supervisor repeats a refused start. Later an operator insists, and the quorum keeps its later writes.
+#[test]
+fn only_an_operator_overrules_a_refusal() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Program::kvd()?, 3, &[])?;
+    Caller::new(&cluster.endpoints()[..1])?.put("k", "v")?;
+    cluster.member(0).kill()?;
+    Refusal::of(Program::kvd()?.path(), &forced(&cluster), None)?.ensure_says(&["still run"])?;
+    Caller::new(&cluster.endpoints()[1..])?.put("order", "paid")?;
+    cluster.members()[1].pause()?;
+    cluster.member(2).kill()?;
+    let refusal = Refusal::of(Program::kvd()?.path(), &forced(&cluster), None)?;
+    refusal.ensure_says(&["refused at an earlier start", "member/FORCE_REFUSED"])?;
+
+    std::fs::remove_file(cluster.members()[0].data_dir().join("member/FORCE_REFUSED"))?;
+    cluster.member(0).arguments_mut().push(FORCE.to_owned());
+    cluster.member(0).restart()?;
+    cluster.member(0).restart()?;
+    let ensure_kept = |cluster: &mut Cluster, at: usize| {
+        let (ended, said) = (cluster.member(at).wait_end()?, cluster.members()[at].log().concat());
+        ensure!(!ended.success() && said.contains("which has later entries"), "{ended}: {said}");
+        ensure!(!said.contains("permanently removed"), "start scripts delete the data: {said}");
+        Ok(())
+    };
+    cluster.members()[1].resume()?;
+    ensure_kept(&mut cluster, 1)?;
+    cluster.member(2).spawn()?;
+    ensure_kept(&mut cluster, 2)?;
+    cluster.member(0).kill()?;
+    cluster.member(1).spawn()?;
+    ensure_kept(&mut cluster, 1)?;
+    cluster.member(1).arguments_mut().push(FORCE.to_owned());
+    cluster.member(1).restart()?;
+    ensure!(Caller::new(&cluster.endpoints()[1..2])?.get("order")?.is_some(), "the write is lost");
+    Ok(())
+}
+
 /// A single member cannot fetch a state from others, whichever members its flags name.
 #[test]
 fn a_broken_state_is_not_gone_on_with() -> anyhow::Result<()> {

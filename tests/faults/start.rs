@@ -298,9 +298,38 @@ fn a_directory_of_etcd_is_refused() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_damaged_format_is_refused() -> anyhow::Result<()> {
-    let damage = |data_dir: &Path| flip(data_dir.join("member/FORMAT"), 30, 2);
+fn the_loss_of_both_copies_of_format_is_refused() -> anyhow::Result<()> {
+    let damage = |data_dir: &Path| {
+        fs::remove_file(data_dir.join("member/FORMAT.copy"))?;
+        flip(data_dir.join("member/FORMAT"), 30, 2)
+    };
     refuses(damage, &["is damaged", "FORMAT", "restore"])
+}
+
+/// The log is short, so the state is the only copy.
+#[test]
+fn no_small_file_is_needed() -> anyhow::Result<()> {
+    let mut cluster = one()?;
+    forget_log(cluster.members()[0].client_url())?;
+    let member = cluster.members()[0].data_dir().join("member");
+    let first = fs::read(member.join("CURRENT"))?;
+    let damages: [&dyn Fn(PathBuf) -> anyhow::Result<()>; 4] = [
+        &|path| Ok(fs::remove_file(path)?),
+        &|path| Ok(fs::write(path, "")?),
+        &|path| Ok(fs::write(path, &first)?),
+        &|path| flip(path, 6, 7).map(drop),
+    ];
+    for name in ["CURRENT", "FORMAT", "FORMAT.copy", "wal/FORMAT", "COMMITTED"] {
+        for (number, damage) in damages.iter().enumerate() {
+            cluster.member(0).kill()?;
+            let state = fs::read_to_string(member.join("CURRENT"))?;
+            let state = member.join(state.lines().next().context("CURRENT is empty")?);
+            damage(if name == "COMMITTED" { &state } else { &member }.join(name))?;
+            cluster.member(0).restart().with_context(|| format!("damage {number} of {name}"))?;
+            ensure!(Caller::new(&cluster.endpoints())?.get("k0")?.is_some(), "{name} was needed");
+        }
+    }
+    Ok(())
 }
 
 /// A flipped bit in acknowledged entries must be reported, not cut off with the rest of the log.

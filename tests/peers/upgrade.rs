@@ -222,13 +222,7 @@ fn values_are_compressed_after_the_upgrade_and_can_return_to_a91b04f() -> Result
         let place = tempfile::tempdir_in(directory.path())?.keep();
         kvd_tests::snapshot::restore(&old_kvctl, &file, &place, &[])
     };
-    wait::until("the old kvctl refuses a snapshot with dictionaries", || Ok(restore().is_err()))?;
-    for member in 0..3 {
-        cluster.member(member).terminate()?;
-        cluster.member(member).arguments_mut().push("--compress-values=false".to_owned());
-        cluster.member(member).restart()?;
-    }
-    let place = wait::ok("the dictionaries are removed", restore)?;
+    let place = restore()?;
     let returned = Cluster::start_at(&Program::Kvd(old_kvd), vec![place], &[])?;
     for endpoint in [&endpoints[0], &returned.endpoints()[0]] {
         let (kvs, _) = Caller::new(std::slice::from_ref(endpoint))?.all(endpoint, "o/")?;

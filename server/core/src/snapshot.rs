@@ -28,6 +28,7 @@ use crate::codec::{self, DecodeError};
 use crate::compression::Dictionaries;
 use crate::ids::Revision;
 use crate::mvcc::block::Stored;
+use crate::tables::row_hash;
 use crate::view::{Access, ReadError, View};
 
 /// Version of the stream, in the header.
@@ -218,6 +219,17 @@ impl Capture {
             self.base = Some(revision);
             self.blocks = Blocks::after(self.blocks.view.clone(), revision);
         }
+    }
+
+    /// Leaves the dictionaries out, for a file that has plain values and that no entries will follow. A dictionary is a
+    /// copy of a value, which may have been deleted since.
+    #[must_use]
+    pub fn without_dictionaries(mut self) -> Self {
+        let mut rows: Vec<_> = self.rows.collect();
+        for (table, id, row) in rows.extract_if(.., |(table, ..)| *table == Table::Dictionary) {
+            self.meta.live_hash = self.meta.live_hash.wrapping_sub(row_hash(table, &id, &row));
+        }
+        Self { rows: rows.into_iter(), ..self }
     }
 
     /// The meta that is sent.

@@ -1,5 +1,7 @@
 //! Whether this member may serve clients: it is ready and healthy, its state is right, and it still belongs to its cluster.
 
+use std::time::Duration;
+
 use kvd_net::shutdown::Shutdown;
 use tokio::sync::watch;
 
@@ -16,6 +18,8 @@ pub(crate) struct Availability {
     presence: Presence,
     /// Begun once the state is one that the cluster had while this member belonged to it.
     first_state: Shutdown,
+    /// Begun once the state was compared with the other members' for the first time.
+    compared: Shutdown,
     /// Whether the member founds its cluster, so that there may be no state anywhere yet.
     founds: bool,
     ready: watch::Sender<bool>,
@@ -33,6 +37,7 @@ impl Availability {
             health,
             presence,
             first_state: Shutdown::new(),
+            compared: Shutdown::new(),
             founds,
             ready,
             removed: Shutdown::new(),
@@ -86,6 +91,19 @@ impl Availability {
     pub(crate) async fn await_first_state(&self) -> Result<(), Unavailable> {
         let begun = tokio::time::timeout(self.health.timing().unready(), self.first_state.begun());
         Box::pin(begun).await.map_err(|_elapsed| Unavailable::NoStateYet)
+    }
+
+    pub(crate) fn note_compared(&self) {
+        self.compared.begin();
+    }
+
+    /// Holds an answer back until the state that it comes from was compared.
+    pub(crate) async fn await_comparison(&self, limit: Duration) -> Result<(), Unavailable> {
+        if !self.compared.is_begun() {
+            let compared = Box::pin(tokio::time::timeout(limit, self.compared.begun()));
+            compared.await.map_err(|_elapsed| Unavailable::Timeout)?;
+        }
+        Ok(())
     }
 
     /// Refuses while this member is sick.

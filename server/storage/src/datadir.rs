@@ -4,6 +4,7 @@
 //! member/
 //!   LOCK         held while the process lives
 //!   FORMAT       text: format version, cluster id, member id, incarnation, hash function, checksum
+//!   FORMAT.copy  the same, in case FORMAT is lost
 //!   CURRENT      text: which state-<n> is live
 //!   FOUNDING, …  rarely there: the [`Markers`], which tell the next start what has happened
 //!   TIMES        the program's notes on when which revision was the newest
@@ -13,11 +14,12 @@
 //! ```
 //! The log's folder has its own LOCK and a FORMAT that names its owner, and may be outside the directory.
 //!
-//! FORMAT and CURRENT are replaced atomically and durably. A directory that is damaged, newer or not kvd's is refused
-//! with one clear line. The content of the log and of the states is not interpreted here.
+//! FORMAT and CURRENT are replaced atomically and durably. A directory that has lost both copies of FORMAT, is newer or is
+//! not kvd's is refused with one clear line. The content of the log and of the states is not interpreted here.
 
 mod aside;
 mod beside;
+mod disposal;
 mod error;
 mod files;
 mod log_folder;
@@ -35,20 +37,22 @@ use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 pub use self::aside::{call_off_start, has_suspect_state};
 use self::beside::BESIDE;
 pub use self::beside::NewMemberDir;
+use self::disposal::Knowledge;
 pub use self::error::DataDirError;
 use self::error::io_error;
 use self::files::{read_text, remove_file, replace_text};
+pub use self::log_folder::FoundLog;
 use self::log_folder::LogFolder;
-pub use self::log_folder::{FoundLog, LogFlaw};
 pub use self::markers::{
     ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers, Repair,
 };
 use self::texts::{Flaw, current_text, format_text, parse_current, parse_format};
-use crate::fs::Disk;
+use crate::fs::{Disk, is_full};
 
 const MEMBER: &str = "member";
 const LOCK: &str = "member/LOCK";
 const FORMAT: &str = "member/FORMAT";
+const FORMAT_COPY: &str = "member/FORMAT.copy";
 const CURRENT: &str = "member/CURRENT";
 const WAL: &str = "member/wal";
 
@@ -70,7 +74,7 @@ pub struct DataDir {
     root: PathBuf,
     identity: Option<Identity>,
     format: Format,
-    current: Option<u64>,
+    known: Knowledge,
     /// The folder of the log, once that is decided.
     log: Option<LogFolder>,
     _lock: Box<dyn Send + Sync>,
@@ -120,38 +124,67 @@ impl DataDir {
             other => other.map_err(at)?,
         };
         let root = root.to_owned();
-        let format = Format::First;
-        let mut dir =
-            Self { disk, root, identity: None, format, current: None, log: None, _lock: lock };
-        match dir.read(FORMAT)? {
-            Some(text) => {
-                let (identity, format) = parse_format(&text).map_err(|flaw| dir.flaw(flaw))?;
+        let (format, known) = (Format::First, Knowledge::default());
+        let mut dir = Self { disk, root, identity: None, format, known, log: None, _lock: lock };
+        match dir.read_format()? {
+            Some((identity, format)) => {
                 (dir.identity, dir.format) = (Some(identity), format);
-                match snap::create(&*dir.disk) {
-                    // A member must start even on a full device.
-                    Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
-                    created => created.map_err(|error| dir.io_error(error))?,
-                }
+                unless_full(snap::create(&*dir.disk).map_err(|error| dir.io_error(error)))?;
             }
             None => dir.check_unused()?,
         }
-        dir.current = match dir.read(CURRENT)? {
-            Some(text) => Some(
-                parse_current(&text)
-                    .ok_or_else(|| dir.flaw(Flaw::Damaged("CURRENT is unreadable".to_owned())))?,
-            ),
-            None => None,
+        dir.known.live = match dir.read(CURRENT) {
+            Err(DataDirError::Corrupt { .. }) => None,
+            text => text?.and_then(|text| parse_current(&text)),
         };
+        dir.known.own_from = dir.next_state()?.0;
         Ok(dir)
+    }
+
+    /// Reads FORMAT, and writes it again from its copy if it is lost, damaged or older.
+    fn read_format(&self) -> Result<Option<(Identity, Format)>, DataDirError> {
+        let read = |path| {
+            let parsed = self.read(path)?.map(|text| parse_format(&text));
+            parsed.transpose().map_err(|flaw| self.flaw(flaw))
+        };
+        let (first, Ok(Some((identity, format)))) = (read(FORMAT), read(FORMAT_COPY)) else {
+            return read(FORMAT);
+        };
+        match first {
+            Ok(Some(older)) if older.0 == identity && older.1 < format => {}
+            Ok(None) | Err(DataDirError::Corrupt { .. }) => {}
+            first => return first,
+        }
+        unless_full(self.replace(FORMAT, &format_text(&identity, format)))?;
+        Ok(Some((identity, format)))
+    }
+
+    /// Writes the copy of FORMAT, unless it is right.
+    fn copy_format(&self) -> Result<(), DataDirError> {
+        let Some(identity) = self.identity else { return Ok(()) };
+        let text = format_text(&identity, self.format);
+        if self.read(FORMAT_COPY).is_ok_and(|copy| copy.as_ref() == Some(&text)) {
+            return Ok(());
+        }
+        unless_full(self.replace(FORMAT_COPY, &text))
+    }
+
+    /// Notes that the member runs: its live state and its log have everything, so older states may go.
+    pub fn note_running(&mut self) -> Result<(), DataDirError> {
+        self.known.is_running = true;
+        self.reject_aside()?;
+        self.remove_stale()?;
+        self.copy_format()
     }
 
     /// Deletes the identity, the state and the log in this folder. Only for a member whose cluster was never formed. If
     /// this is interrupted, the directory still belongs to that member.
     pub fn abandon(&mut self, log: &Path) -> Result<(), DataDirError> {
         assert!(self.log.is_none(), "a log that is in use is never deleted");
-        self.current = None;
+        self.known = Knowledge::default();
         let remove = |path: &Path| remove_file(&*self.disk, &self.root, path);
         remove(Path::new(CURRENT))?;
+        remove(Path::new(FORMAT_COPY))?;
         remove(&markers::path(markers::AWAITED))?;
         remove(&markers::path(markers::REMOVED))?;
         self.remove_stale()?;
@@ -195,6 +228,7 @@ impl DataDir {
             let empty = || DataDirError::Empty { root: self.root.clone() };
             self.replace(FORMAT, &format_text(&self.identity.ok_or_else(empty)?, format))?;
             self.format = format;
+            self.copy_format()?;
         }
         Ok(())
     }
@@ -221,14 +255,14 @@ impl DataDir {
 
     /// Real path of the live state; `None` if there is none yet.
     pub fn state(&self) -> Option<PathBuf> {
-        self.current.map(|number| self.state_path(number))
+        self.known.live.map(|number| self.state_path(number))
     }
 
     /// Number and real path for a new state next to the existing ones.
     pub fn next_state(&self) -> Result<(u64, PathBuf), DataDirError> {
         let names = self.names()?;
         let taken = names.iter().filter_map(|name| number_of(name));
-        let next = taken.chain(self.current).max().unwrap_or(0) + 1;
+        let next = taken.chain(self.known.live).max().unwrap_or(0) + 1;
         Ok((next, self.state_path(next)))
     }
 
@@ -237,23 +271,17 @@ impl DataDir {
         assert!(self.identity.is_some(), "a state without FORMAT would make the directory damaged");
         self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
         self.replace(CURRENT, &current_text(number))?;
-        self.current = Some(number);
+        self.known.live = Some(number);
         Ok(())
     }
 
-    /// Deletes unfinished and replaced states; keeps the live one and those set aside.
+    /// Deletes the states that are not needed, and returns their numbers.
     pub fn remove_stale(&self) -> Result<Vec<u64>, DataDirError> {
-        let mut removed = Vec::new();
-        for name in self.names()? {
-            let number = name.strip_prefix("state-").and_then(|number| number.parse::<u64>().ok());
-            if let Some(number) = number.filter(|number| self.current != Some(*number)) {
-                self.disk
-                    .remove_dir_all(&Path::new(MEMBER).join(name))
-                    .map_err(|error| self.io_error(error))?;
-                removed.push(number);
-            }
-        }
-        Ok(removed)
+        let (names, all) = self.states()?;
+        let stale = names.iter().zip(&all).filter(|(_, it)| self.known.may_delete(**it, &all));
+        let remove = |name| self.disk.remove_dir_all(&Path::new(MEMBER).join(name));
+        let removed = stale.map(|(name, state)| remove(name).map(|()| state.number));
+        removed.collect::<io::Result<_>>().map_err(|error| self.io_error(error))
     }
 
     fn state_path(&self, number: u64) -> PathBuf {
@@ -300,6 +328,14 @@ impl DataDir {
 
     fn flaw(&self, flaw: Flaw) -> DataDirError {
         flaw.found_in(&self.root)
+    }
+}
+
+/// A member must start even on a full device, so a file that it can do without is written at a later start.
+fn unless_full(written: Result<(), DataDirError>) -> Result<(), DataDirError> {
+    match written {
+        Err(DataDirError::Io { error, .. }) if is_full(&error) => Ok(()),
+        other => other,
     }
 }
 

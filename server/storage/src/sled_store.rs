@@ -44,7 +44,7 @@ use self::finder::Finder;
 use self::keys::Name;
 use self::meta::Covered;
 pub use self::opening::{OpenError, is_opening, set_aside};
-pub(crate) use self::opening::{forget_attempts, is_unopened};
+pub(crate) use self::opening::{forget_attempts, is_unopened, note_unopened};
 use self::pace::Pace;
 pub use self::pace::StoreOptions;
 use self::rewrite::Changes;

@@ -181,8 +181,10 @@ impl Stop {
     pub fn is_removal(&self) -> bool {
         match self {
             Self::Removed => true,
-            Self::Refused(reason) => reason.contains("permanently removed from the cluster"),
-            Self::Asked | Self::Again | Self::Fatal(_) => false,
+            Self::Refused(reason) | Self::Fatal(reason) => {
+                ["permanently removed", "has removed this one"].iter().any(|it| reason.contains(it))
+            }
+            Self::Asked | Self::Again => false,
         }
     }
 }

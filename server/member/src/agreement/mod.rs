@@ -27,8 +27,13 @@ pub(crate) async fn hear(
     let others = members.into_iter().filter(|(id, _)| *id != own).collect();
     let mut told = ask(peers, others).await;
     // This member's samples are read last, so that a state that was replaced meanwhile is not compared.
-    told.insert(own, Told { samples: applier.samples().all(), fenced: fence.is_raised() });
+    told.insert(own, Told { samples: samples(applier), fenced: fence.is_raised() });
     told
+}
+
+/// This member's samples, with one of its newest state.
+pub(crate) fn samples(applier: &Applier) -> Vec<Sample> {
+    applier.samples().with(|| applier.published().view())
 }
 
 /// Asks these members at the same time. Those that do not answer in time are left out.

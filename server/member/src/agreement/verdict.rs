@@ -127,6 +127,20 @@ pub(crate) fn is_unanimous(
     !open && voter_sets.iter().flatten().all(compared)
 }
 
+/// Whether a majority of voters has the state of `member` at one index, and none has another state at any.
+pub(crate) fn is_confirmed(
+    member: MemberId,
+    told: &BTreeMap<MemberId, Told>,
+    voter_sets: &[BTreeSet<MemberId>],
+) -> bool {
+    let is_backed = |values: &BTreeMap<MemberId, Value>| {
+        let equal = values.iter().filter(|(_, value)| Some(*value) == values.get(&member));
+        let side: Vec<_> = equal.map(|(id, _)| *id).filter(|id| !is_fenced(told, *id)).collect();
+        is_majority(voter_sets, &side)
+    };
+    by_index(told).values().any(is_backed) && !judge(told, voter_sets).odd.contains_key(&member)
+}
+
 /// The first known index at which the state of `member` differs from that of another member that is not fenced, with
 /// that other member.
 pub(crate) fn contradicted(

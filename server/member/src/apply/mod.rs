@@ -306,7 +306,6 @@ impl Worker<Work> for ApplyWorker {
             }
             Work::Install(generation, state, done) => {
                 let replaced = std::mem::replace(&mut self.state, *state);
-                self.samples.clear();
                 self.generation = generation;
                 self.checkpointed_at = self.state.applied().index;
                 self.checkpoint_in_flight = false;
@@ -315,6 +314,7 @@ impl Worker<Work> for ApplyWorker {
                 let revision = view.revision();
                 self.leases.load(&view);
                 self.published.publish(view);
+                self.samples.clear();
                 self.feed.push(revision, None);
                 // Freeing its index and its store takes a while.
                 drop_aside(self.threads, replaced);

@@ -1,15 +1,16 @@
 //! Samples of the state's hashes, taken by the applier at regular indexes. Members compare them all the time, because a
-//! difference that is found late has spread.
+//! difference that is found late has spread. A member also samples its newest state whenever it is asked: in a quiet
+//! cluster, all members are at one index.
 //!
 //! A sample describes the state after exactly one entry. Equal states have equal samples on every member, whatever each
 //! of them did to its checkpoints, snapshots and compactions meanwhile.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_core::ids::{Index, Revision};
 use kvd_core::state::State;
-use kvd_core::view::StateHash;
+use kvd_core::view::{StateHash, View};
 
 use crate::limits::STATE_SAMPLES_KEPT;
 
@@ -31,7 +32,14 @@ pub(crate) struct Sample {
 pub(crate) struct Samples {
     /// Entries between two samples.
     every: u64,
-    kept: Arc<Mutex<VecDeque<Sample>>>,
+    kept: Arc<Mutex<Kept>>,
+}
+
+#[derive(Default)]
+struct Kept {
+    regular: VecDeque<Sample>,
+    /// Those that were taken on request. They stay, so that a difference which one member has seen is seen by all.
+    asked: BTreeMap<Index, Sample>,
 }
 
 impl Samples {
@@ -49,7 +57,7 @@ impl Samples {
         }
         let (revision, compacted) = state.revision_and_compacted();
         let sample = Sample { index, hash: state.hash(), revision, compacted };
-        let mut kept = self.lock();
+        let kept = &mut self.lock().regular;
         // A second sample of one index could come from a replaced state, and make this member look diverged.
         assert!(
             kept.back().is_none_or(|newest| newest.index < index),
@@ -68,15 +76,33 @@ impl Samples {
 
     /// Forgets all samples: the state was replaced, and they say nothing about the new one.
     pub(crate) fn clear(&self) {
-        self.lock().clear();
+        *self.lock() = Kept::default();
     }
 
-    /// All samples that are kept, oldest first.
+    /// Takes a sample of the View that `newest` returns, and returns all samples, oldest first.
+    pub(crate) fn with(&self, newest: impl FnOnce() -> View) -> Vec<Sample> {
+        // Locked first, so that no sample of a replaced state follows `clear`.
+        let Kept { regular, asked } = &mut *self.lock();
+        let view = newest();
+        let (index, revision, compacted) = (view.at().index, view.revision(), view.compacted());
+        if index > Index(0) {
+            asked.insert(index, Sample { index, hash: view.state_hash(), revision, compacted });
+        }
+        if asked.len() > STATE_SAMPLES_KEPT {
+            asked.pop_first();
+        }
+        let mut all = asked.clone();
+        all.extend(regular.iter().map(|sample| (sample.index, *sample)));
+        all.into_values().collect()
+    }
+
+    /// The regular samples, oldest first.
+    #[cfg(test)]
     pub(crate) fn all(&self) -> Vec<Sample> {
-        self.lock().iter().copied().collect()
+        self.lock().regular.iter().copied().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
+    fn lock(&self) -> MutexGuard<'_, Kept> {
         // A panic aborts the process; either way the content is whole.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }

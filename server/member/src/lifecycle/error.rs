@@ -6,13 +6,13 @@ use kvd_config::ConfigError;
 use kvd_core::checkpoint::StoreError;
 use kvd_core::excess::Excess;
 use kvd_core::ids::{ClusterId, Index, LogId, MemberId};
-use kvd_storage::datadir::{DataDirError, LogFlaw};
+use kvd_storage::datadir::DataDirError;
 use kvd_storage::log::LogError;
 use thiserror::Error;
 
 use crate::node::AssemblyError;
 use crate::peer::identity::{OUTDATED, PROTOCOL};
-use crate::peer::line::PERMANENTLY_REMOVED;
+use crate::peer::line::{LATER_ENTRIES, PERMANENTLY_REMOVED};
 use crate::raft::UnreadableLog;
 
 /// Why a member does not start.
@@ -65,6 +65,9 @@ pub enum Refusal {
          `member add`"
     )]
     Removed(MemberId),
+    /// The member was removed by force, and has entries that the forced cluster lacks.
+    #[error("{LATER_ENTRIES}")]
+    LaterEntries,
     /// The log is lost, and `--force-new-cluster` would remove the members that can repair it.
     #[error(
         "{0}, and --force-new-cluster needs an intact log: start without the flag, and this member repairs its log from \
@@ -115,10 +118,17 @@ pub enum Refusal {
     /// `--force-new-cluster` was given, but these members are a quorum together with this one.
     #[error(
         "--force-new-cluster is for a cluster that lost its quorum, but {} still run: start without it, or stop them \
-         for good first",
+         for good, delete the file member/FORCE_REFUSED in the data directory, and start again",
         listed(.0)
     )]
     QuorumRuns(Vec<MemberId>),
+    /// `--force-new-cluster` was refused at an earlier start, and no operator has insisted since.
+    #[error(
+        "--force-new-cluster was refused at an earlier start, because a quorum ran, and that quorum may only be paused \
+         now: start without it, or, if the other members are lost for good, delete the file member/FORCE_REFUSED in the \
+         data directory and start again"
+    )]
+    RefusedBefore,
     /// The marker AWAITED cannot be read, so the member does not know when it may vote.
     #[error("{0}")]
     Awaited(String),
@@ -227,15 +237,6 @@ impl Loss {
             Self::End { .. } => {
                 "restore a backup, or start once with --force-new-cluster to continue with the remaining data"
             }
-        }
-    }
-}
-
-impl From<LogFlaw> for Loss {
-    fn from(flaw: LogFlaw) -> Self {
-        match flaw {
-            LogFlaw::Missing => Self::Missing,
-            LogFlaw::Damaged(what) => Self::Damaged(what),
         }
     }
 }

@@ -76,6 +76,8 @@ pub(super) struct Facts {
     pub(super) survivors: Option<Survivors>,
     /// The responses of all members to one that starts again.
     pub(super) roll_call: Option<RollCall>,
+    /// Whether a member has responded that it removed this one by force, and lacks its last entry.
+    pub(super) is_ahead_of_forced: bool,
     /// The members that have responded with a release before the previous one, to any of these questions.
     pub(super) outdated: Outdated,
 }

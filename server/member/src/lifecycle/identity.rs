@@ -6,7 +6,7 @@ use std::path::Path;
 use kvd_config::{Config, ConfigError};
 use kvd_core::ids::Incarnation;
 use kvd_core::member_id;
-use kvd_storage::datadir::{DataDir, Identity, LogFlaw, Marker, Repair};
+use kvd_storage::datadir::{DataDir, Identity, Marker, Repair};
 
 use super::error::{Loss, Misfit, StartError};
 use super::facts::{Facts, Flags, Ids};
@@ -79,10 +79,8 @@ pub async fn identify(
             Plan::Refuse(refusal) => return Err(refusal.into()),
             Plan::Open { own, ids, discards_state } => {
                 // A repair begins a new log.
-                let is_expected =
-                    |flaw: &_| *flaw == LogFlaw::Missing && facts.markers.repair.is_some();
-                let flaw = data_dir.resume_log_in(wal)?.filter(|flaw| !is_expected(flaw));
-                facts.unopened = flaw.map(Loss::from);
+                let is_lost = data_dir.resume_log_in(wal)? && facts.markers.repair.is_none();
+                facts.unopened = is_lost.then_some(Loss::Missing);
                 if discards_state && let Some(kept) = data_dir.set_aside()? {
                     tracing::warn!(?kept, "a state that differed from the majority's is set aside");
                 }

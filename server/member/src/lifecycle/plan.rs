@@ -197,12 +197,15 @@ fn identify(facts: &Facts) -> Plan {
     }
 }
 
-/// A start without `--force-new-cluster` lets the flag act again. Only that flag brings a removed member back.
+/// A start without `--force-new-cluster` lets the flag act again, also after a refusal. Only that flag brings a removed member back.
 fn check_markers(facts: &Facts, own: Identity) -> Option<Plan> {
     if facts.markers.forced && !facts.flags.force_new_cluster {
         return Some(Plan::Mark(Marker::Forced(false)));
     }
-    (facts.markers.removed && !facts.is_forced()).then(|| was_removed(own))
+    if facts.markers.force_refused && !facts.flags.force_new_cluster {
+        return Some(Plan::Mark(Marker::ForceRefused(false)));
+    }
+    (facts.markers.removed && !facts.is_forced()).then(|| was_removed(facts, own))
 }
 
 /// A member with an empty log must be new, or under repair. One with a new disk could vote twice in a term, or as if it
@@ -223,7 +226,7 @@ fn check_empty_log(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan
             return Some(Plan::Refuse(Refusal::Protocol { member, major: reply.protocol_major }));
         }
         if reply.removed {
-            return Some(was_removed(own));
+            return Some(was_removed(facts, own));
         }
         let is_known_by_another = ![0, own.incarnation.0].contains(&reply.known_incarnation);
         is_known_by_another.then_some(Plan::Refuse(Refusal::Bootstrapped(own.member)))
@@ -256,7 +259,7 @@ fn find_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
     let is_alone = facts.is_forced() || search.members.keys().all(|id| *id == own.member);
     let may_retry = !is_diverged && markers.repair.is_none() && !search.tried_own;
     Some(if search.is_removed {
-        was_removed(own)
+        was_removed(facts, own)
     } else if may_retry && (is_alone || search.rounds >= ROUNDS_BEFORE_OWN_STATE) {
         Plan::RetryOwnState
     } else if is_alone {
@@ -278,7 +281,7 @@ fn find_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
 fn check_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
     let applied = facts.state.applied;
     if facts.state.has_removal {
-        return Some(was_removed(own));
+        return Some(was_removed(facts, own));
     }
     if applied.index <= opened.purged {
         return None;
@@ -290,12 +293,28 @@ fn check_state(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
             let last = opened.last.unwrap_or_default();
             Some(repair::await_leader(facts, own, Loss::End { last, applied }))
         }
-        Some(false) => Some(Plan::DropLog),
+        Some(false) => check_force(facts, own).or(Some(Plan::DropLog)),
     }
 }
 
 /// `--force-new-cluster` is refused if this member and those that respond are a quorum: then nothing was lost, and the
-/// cluster would split in two.
+/// cluster would split in two. The refusal stands until an operator acts, because a silent quorum may only be paused.
+fn check_force(facts: &Facts, own: Identity) -> Option<Plan> {
+    if !facts.is_forced() {
+        return None;
+    }
+    let Some(survivors) = &facts.survivors else { return Some(Plan::Learn(Question::Survivors)) };
+    let together = [&survivors.running[..], &[own.member]].concat();
+    let quorum_runs =
+        !survivors.running.is_empty() && is_majority(&survivors.membership.voters, &together);
+    match (quorum_runs, facts.markers.force_refused) {
+        (true, false) => Some(Plan::Mark(Marker::ForceRefused(true))),
+        (true, true) => Some(Plan::Refuse(Refusal::QuorumRuns(survivors.running.clone()))),
+        (false, true) => Some(Plan::Refuse(Refusal::RefusedBefore)),
+        (false, false) => None,
+    }
+}
+
 fn go_alone(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
     if !facts.is_forced() {
         return None;
@@ -305,13 +324,13 @@ fn go_alone(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
         // of the cluster that it joins.
         return Some(Plan::Mark(Marker::Forced(true)));
     }
-    let Some(survivors) = &facts.survivors else { return Some(Plan::Learn(Question::Survivors)) };
-    let together = [&survivors.running[..], &[own.member]].concat();
-    if !survivors.running.is_empty() && is_majority(&survivors.membership.voters, &together) {
-        return Some(Plan::Refuse(Refusal::QuorumRuns(survivors.running.clone())));
+    if let Some(step) = check_force(facts, own) {
+        return Some(step);
     }
-    let Some(peer_urls) = survivors.peer_urls.clone() else { return Some(was_removed(own)) };
-    Some(Plan::GoAlone { peer_urls, removed: survivors.other_voters(own.member) })
+    let survivors = facts.survivors.as_ref()?;
+    let Some(peer_urls) = survivors.peer_urls.clone() else { return Some(was_removed(facts, own)) };
+    let removed = survivors.membership.nodes.keys().copied().filter(|id| *id != own.member);
+    Some(Plan::GoAlone { peer_urls, removed: removed.collect() })
 }
 
 /// A data directory cannot tell that its member was removed meanwhile, that another process uses a copy of it, or that it
@@ -322,8 +341,7 @@ fn restart(facts: &Facts, own: Identity) -> Plan {
         return Plan::Refuse(Refusal::Twin { member: own.member, urls: urls.clone() });
     }
     if roll_call.is_removed {
-        // `check_markers` then refuses this start, and all later ones.
-        return Plan::Mark(Marker::Removed(true));
+        return note_removal(facts);
     }
     if let Some(error) = &facts.markers.awaited_error {
         return Plan::Refuse(Refusal::Awaited(error.clone()));
@@ -344,8 +362,15 @@ fn restart(facts: &Facts, own: Identity) -> Plan {
     }
 }
 
-fn was_removed(own: Identity) -> Plan {
-    Plan::Refuse(Refusal::Removed(own.member))
+/// `check_markers` then refuses this start, and all later ones.
+fn note_removal(facts: &Facts) -> Plan {
+    let is_ahead = facts.is_ahead_of_forced;
+    Plan::Mark(if is_ahead { Marker::RemovedWithLaterEntries } else { Marker::Removed(true) })
+}
+
+fn was_removed(facts: &Facts, own: Identity) -> Plan {
+    let is_ahead = facts.is_ahead_of_forced || facts.markers.has_later_entries;
+    Plan::Refuse(if is_ahead { Refusal::LaterEntries } else { Refusal::Removed(own.member) })
 }
 
 #[cfg(test)]

@@ -108,6 +108,9 @@ pub fn open(
         fence: fence.clone(),
         meters: world.meters.peers.clone(),
     }));
+    if !facts.is_forced() {
+        peer_side.note_dropped(facts.markers.dropped.clone());
+    }
     Ok(Starting {
         facts,
         config,
@@ -152,6 +155,9 @@ impl Starting {
             );
         }
         let (electable_from, founds) = loop {
+            let last = self.facts.opened.as_ref().and_then(|it| it.last).unwrap_or_default();
+            self.facts.is_ahead_of_forced =
+                self.peers.is_ahead_of_forced(last.max(self.state.applied()));
             match plan(&self.facts) {
                 Plan::Learn(question) => self.learn(question).await?,
                 Plan::Mark(marker) => {
@@ -169,7 +175,7 @@ impl Starting {
                 Plan::Fetch { index_min, only } => self.fetch(index_min, only.as_deref()).await?,
                 Plan::DropLog => {
                     log::drop_entries(self.log(), self.state.applied()).await?;
-                    self.facts.log_fits = Some(true);
+                    (self.facts.log_fits, self.facts.survivors) = (Some(true), None);
                 }
                 Plan::RaiseVote(vote) => {
                     log::durably(|done| self.log().save_vote(vote, done)).await?;
@@ -185,6 +191,11 @@ impl Starting {
                 }
                 Plan::GoAlone { peer_urls, removed } => {
                     let own = self.own.member_id;
+                    let mut dropped = self.facts.markers.dropped.clone();
+                    let last = self.log().state().last.unwrap_or_default();
+                    dropped.extend(removed.iter().map(|member| (*member, last)));
+                    self.mark(Marker::Dropped(dropped.clone())).await?;
+                    self.peer_side.note_dropped(dropped);
                     alone::append(self.log(), &self.peer_side, own, peer_urls, &removed).await?;
                     // The markers follow the entry, and precede serving. If the process is killed in between, no member
                     // can have joined, so the flag does no harm if it acts again.
@@ -216,6 +227,8 @@ impl Starting {
         assert!(!self.facts.markers.divergence.is_diverged(), "a wrong state is never served");
         // Not earlier: an older release can take the directory back after a start that was refused.
         log::keep_format(&self.world, self.log(), &self.state)?;
+        let stores = Arc::clone(&self.world.stores);
+        self.blocking(move || stores.note_running()).await??;
         let (log, installer) = (self.log().clone(), self.installer());
         let parts = Parts {
             config: &self.config,

@@ -9,8 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use kvd_core::ids::{Incarnation, MemberId};
-use kvd_net::shutdown::Shutdown;
+use kvd_core::ids::{Incarnation, LogId, MemberId};
 use kvd_net::transport::BoxIo;
 use kvd_proto::peer::peer_client::PeerClient;
 use kvd_proto::peer::{HelloReply, HelloRequest};
@@ -23,7 +22,7 @@ use tonic::{Request, Status};
 use super::contact::Round;
 use super::dialer::Dialer;
 use super::identity::{self, Identity, PROTOCOL};
-use super::line::{self, Line};
+use super::line::{Line, Removal};
 use super::table::Table;
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
 use crate::presence::Presence;
@@ -79,8 +78,7 @@ pub(super) struct SharedPeers {
     /// Changes when probes are wanted at once.
     pub(super) hurry: watch::Sender<Round>,
     presence: Presence,
-    /// Begun as soon as another member says that this one was removed.
-    removed: Shutdown,
+    removed: Removal,
     meters: PeerMeters,
 }
 
@@ -124,7 +122,7 @@ impl Peers {
         meters: PeerMeters,
     ) -> Self {
         let (directory, table, probed, hurry) = Default::default();
-        let (presence, removed) = (Presence::new(), Shutdown::new());
+        let (presence, removed) = (Presence::new(), Removal::new());
         let inner = SharedPeers {
             own,
             own_urls,
@@ -152,17 +150,22 @@ impl Peers {
 
     /// Returns once another member said that this one was removed from the cluster.
     pub(crate) async fn told_removed(&self) {
-        self.inner.removed.begun().await;
+        self.inner.removed.signal.begun().await;
     }
 
     /// Whether another member said that this one was removed.
     pub(crate) fn is_removed(&self) -> bool {
-        self.inner.removed.is_begun()
+        self.inner.removed.signal.is_begun()
     }
 
     /// Notes that this member found its own removal in its log.
     pub(crate) fn note_removed(&self) {
-        line::note(&self.inner.removed);
+        self.inner.removed.note(None);
+    }
+
+    /// Whether this member, whose last entry this is, was removed by force in favour of a member that lacks it.
+    pub(crate) fn is_ahead_of_forced(&self, last: LogId) -> bool {
+        self.inner.removed.forced_after.get().is_some_and(|forced| last > *forced)
     }
 
     /// From now on requests name the data directory with which their receiver was published, so that a member that lost
@@ -228,7 +231,7 @@ impl Peers {
         }
         let reply = reply?;
         if reply.removed {
-            self.note_removed();
+            self.inner.removed.note(reply.forced_after.and_then(super::wire::from_log_id));
         }
         Ok(reply)
     }
@@ -263,7 +266,7 @@ impl Peers {
     }
 
     /// See [`Self::told_removed`].
-    pub(super) fn removal(&self) -> &Shutdown {
+    pub(super) fn removal(&self) -> &Removal {
         &self.inner.removed
     }
 
@@ -289,10 +292,10 @@ pub(crate) async fn ask_stranger<T, F: Future<Output = Result<tonic::Response<T>
     call: impl FnOnce(Client) -> F,
 ) -> Result<T, CallError> {
     dialer.look_up(urls).await;
-    within(dialer.timing.call(), call(client(connect_lazily(dialer, urls), Shutdown::new()))).await
+    within(dialer.timing.call(), call(client(connect_lazily(dialer, urls), Removal::new()))).await
 }
 
-fn client(channel: Channel, removed: Shutdown) -> Client {
+fn client(channel: Channel, removed: Removal) -> Client {
     PeerClient::new(Line::new(channel, removed))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)

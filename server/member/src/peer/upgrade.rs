@@ -15,7 +15,6 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::frames::Frames;
-use super::line;
 use super::pool::{CallError, Peers};
 
 /// The path at which members accept frames with entries.
@@ -74,7 +73,7 @@ impl Peers {
 
     /// Reads the refusal in these headers. `None` if the other end does not know the path.
     fn refused(&self, headers: &HeaderMap) -> Result<Option<Frames>, CallError> {
-        line::hear(headers, self.removal());
+        self.removal().hear(headers);
         match Status::from_header_map(headers) {
             Some(status) if status.code() != Code::Unimplemented => Err(status.into()),
             _ => Ok(None),

@@ -3,7 +3,7 @@
 
 mod fork;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use kvd_core::command::Membership;
-use kvd_core::ids::{ClusterId, Incarnation, Index, MemberId};
+use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::tables::{Member, Members};
 use kvd_proto::members::ProgressReply;
@@ -63,6 +63,8 @@ pub struct PeerSide {
     parts: Parts,
     state: OnceLock<Applier>,
     alone: OnceLock<Alone>,
+    /// See [`Markers::dropped`](kvd_storage::datadir::Markers::dropped).
+    dropped: OnceLock<BTreeMap<MemberId, LogId>>,
     running: OnceLock<Running>,
     repairs_log: AtomicBool,
     other_receiver_logged: Once,
@@ -91,6 +93,7 @@ impl PeerSide {
             parts,
             state: OnceLock::new(),
             alone: OnceLock::new(),
+            dropped: OnceLock::new(),
             running: OnceLock::new(),
             repairs_log: AtomicBool::new(false),
             other_receiver_logged: Once::new(),
@@ -111,6 +114,15 @@ impl PeerSide {
     /// only this one votes. So the entry is committed, and a former member that comes back must not overwrite it.
     pub(crate) fn refuse_former_members(&self, since: Index, members: BTreeSet<MemberId>) {
         let _set_twice = self.alone.set(Alone { since, members });
+    }
+
+    /// Notes the members that this one has removed by force, before it refuses any of them.
+    pub(crate) fn note_dropped(&self, members: BTreeMap<MemberId, LogId>) {
+        let _noted_before = self.dropped.set(members);
+    }
+
+    fn forced_after(&self, member: MemberId) -> Option<LogId> {
+        self.dropped.get()?.get(&member).copied()
     }
 
     /// The metrics of the traffic with a member.
@@ -165,7 +177,7 @@ impl PeerSide {
         }
         let caller = identity::check(metadata, &self.parts.own, |id| self.known(id))?;
         if self.removed(caller.member_id) {
-            return Err(line::removed(caller.member_id));
+            return Err(line::removed(caller.member_id, self.forced_after(caller.member_id)));
         }
         if let Some(running) = self.running.get() {
             running.cluster.peers.check_release(caller.member_id)?;
@@ -176,7 +188,7 @@ impl PeerSide {
     /// The refusal for a caller that says it is a member which was removed.
     pub fn removal(&self, metadata: &MetadataMap) -> Option<Status> {
         let caller = self.greet(metadata).ok()?.member_id;
-        self.removed(caller).then(|| line::removed(caller))
+        self.removed(caller).then(|| line::removed(caller, self.forced_after(caller)))
     }
 
     /// The peer URLs of the members in the state, and of those in the log, which may not be applied before they voted.
@@ -213,6 +225,7 @@ impl PeerSide {
             incarnation: self.parts.own.incarnation.0,
             known_incarnation: known.map_or(0, |incarnation| incarnation.0),
             removed: self.removed(caller.member_id),
+            forced_after: self.forced_after(caller.member_id).map(wire::to_log_id),
             committed: log.and_then(|log| log.state().committed).max(applied).map(wire::to_log_id),
             acknowledged: acknowledged.map(wire::to_log_id),
             vote: log.and_then(raft::ballot),
@@ -450,10 +463,10 @@ impl PeerSide {
         Ok(self.parts.snapshot_sender.stream(capture))
     }
 
-    /// The hashes of this member's state at the indexes that all members sample.
+    /// The hashes of this member's state at the indexes that all members sample, and at the newest one.
     pub fn state_hashes(&self) -> Result<peer::StateHashesReply, Status> {
         let applier = self.state.get().ok_or_else(starting)?;
-        Ok(agreement::reply(&applier.samples().all(), self.parts.fence.is_raised()))
+        Ok(agreement::reply(&agreement::samples(applier), self.parts.fence.is_raised()))
     }
 
     /// The point from which an incremental snapshot could extend this member's state.

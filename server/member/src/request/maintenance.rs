@@ -116,7 +116,9 @@ impl Maintenance {
                 () = shutdown.begun() => return sending.fail(Unavailable::Stopped).await,
             };
             match capture(&reader, &applier, timing).await {
-                Ok(capture) => sending.run(Plan::new(capture), Some(turn)).await,
+                Ok(capture) => {
+                    sending.run(Plan::new(capture.without_dictionaries()), Some(turn)).await;
+                }
                 Err(reason) => sending.fail(reason).await,
             }
         });

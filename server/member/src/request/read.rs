@@ -228,6 +228,7 @@ impl Reader {
         };
         let view = self.barrier().await?;
         self.throttle.leave(turn, || true);
+        self.availability.await_comparison(self.timeout).await?;
         Ok(view)
     }
 

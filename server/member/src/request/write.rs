@@ -190,6 +190,9 @@ impl Writer {
         }
         let (applied, mut share) = applied?;
         share.wait_for(caller.client.as_deref());
+        if caller.user.actor().is_some() {
+            self.availability.await_comparison(self.timeout).await?;
+        }
         // The write was applied. But if this member's state turned out to be wrong, or the member was removed while its
         // process was frozen, its answer may be wrong too: the client is told that the outcome is unknown.
         self.availability.fence().check().map_err(|_fenced| Unavailable::Timeout)?;

@@ -123,6 +123,10 @@ impl Stores for MemStores {
         None
     }
 
+    fn note_running(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     fn allow_shards(&self) {}
 
     fn supersede(&self) -> Result<(), StoreError> {

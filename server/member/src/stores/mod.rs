@@ -37,6 +37,9 @@ pub trait Stores: Send + Sync {
     /// The live store's part in sled; `None` in the simulator.
     fn sled(&self) -> Option<Arc<ShardedStore>>;
 
+    /// Deletes the stores that a failed start would have needed.
+    fn note_running(&self) -> Result<(), StoreError>;
+
     /// Lets stores have shards from now on, which no earlier release reads.
     fn allow_shards(&self);
 

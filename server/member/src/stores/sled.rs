@@ -78,6 +78,12 @@ impl SledStores {
                 "the state was deleted, to make room for the newer one of the other members"
             );
         }
+        let orphan =
+            data_dir.set_orphan_aside().map_err(|error| unusable(data_dir.root(), error))?;
+        let unnamed = orphan.map(|kept| {
+            tracing::warn!(?kept, "CURRENT is lost or damaged, so the state is set aside");
+            "CURRENT is lost or damaged".to_owned()
+        });
         let ((live, state), broken) = match shared.open_live(&mut data_dir) {
             Err(OpenError::Broken { reason }) => {
                 let kept =
@@ -85,7 +91,7 @@ impl SledStores {
                 tracing::warn!(%reason, ?kept, "broken checkpoints are set aside");
                 (shared.open_live(&mut data_dir)?, Some(reason))
             }
-            opened => (opened?, None),
+            opened => (opened?, unnamed),
         };
         drop(data_dir);
         Ok((Self { shared, live: Arc::new(Mutex::new(live)) }, LiveState { state, broken }))
@@ -169,6 +175,10 @@ impl Stores for SledStores {
         Some(Arc::clone(&lock(&self.live).sled))
     }
 
+    fn note_running(&self) -> Result<(), StoreError> {
+        self.shared.data_dir().note_running().map_err(failed)
+    }
+
     fn allow_shards(&self) {
         self.shared.allows_shards.store(true, Ordering::Relaxed);
     }
@@ -239,7 +249,7 @@ impl NewFolder {
 
     fn remove(&self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            // The next start deletes every state that CURRENT does not name.
+            // It is deleted before the next one is begun.
             tracing::debug!(%error, "a part of a state was not deleted");
         }
     }

@@ -18,13 +18,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::supervisor::Done;
 use crate::agreement::hear;
-use crate::agreement::verdict::{Odd, Split, Told, Value, Verdict, is_unanimous, judge};
+use crate::agreement::verdict::{
+    Odd, Split, Told, Value, Verdict, is_confirmed, is_unanimous, judge,
+};
 use crate::apply::Applier;
 use crate::availability::Availability;
 use crate::cluster::Cluster;
 use crate::handles::Handles;
 use crate::limits::{STATE_REBUILDS_FORGOTTEN_AFTER, STATE_REBUILDS_MAX};
-use crate::peer::table::PeerStatus;
 use crate::request::Writer;
 use crate::threads::ReaderPool;
 
@@ -94,8 +95,9 @@ impl Comparison {
                 |told: &Told| told.samples.iter().any(|at| Some(at.index) == verdict.agreed);
             self.consider_forgetting(told.get(&own).is_some_and(compared)).await;
             let newest = told.values().filter_map(|it| Some(it.samples.last()?.index)).max();
-            let is_calm =
-                self.odd_members.borrow().is_empty() && self.cluster.view().alarms().is_empty();
+            let is_calm = is_confirmed(own, &told, &voters)
+                && self.odd_members.borrow().is_empty()
+                && self.cluster.view().alarms().is_empty();
             if is_calm && newest == verdict.agreed && verdict.split.or(verdict.undecided).is_none()
             {
                 self.until_news(next).await;
@@ -103,16 +105,31 @@ impl Comparison {
         }
     }
 
-    /// Returns when this member has taken the sample at this index, or another one has found its own state wrong.
+    /// Returns when this member has taken the sample at this index, an alarm changes, or another member returns or has
+    /// found its own state wrong.
     async fn until_news(&self, next: Index) {
         let (peers, mut probed) = (&self.cluster.peers, self.cluster.peers.probed());
-        let is_fenced = |it: &PeerStatus| peers.present(it).is_some_and(|it| it.fenced);
-        let fenced = async {
-            while !peers.table().values().any(is_fenced) && probed.changed().await.is_ok() {}
+        let mut alarms = self.availability.alarms().subscribe();
+        let present = || -> Vec<bool> {
+            peers.table().values().filter_map(|it| Some(peers.present(it)?.fenced)).collect()
+        };
+        let changed = async {
+            let mut fewest = usize::MAX;
+            loop {
+                let fenced = present();
+                fewest = fewest.min(fenced.len());
+                if fenced.contains(&true)
+                    || fenced.len() > fewest
+                    || probed.changed().await.is_err()
+                {
+                    break;
+                }
+            }
         };
         tokio::select! {
             _ = self.cluster.published.at_least(next) => {}
-            _ = timeout(STATE_REBUILDS_FORGOTTEN_AFTER, fenced) => {}
+            Ok(()) = alarms.changed() => {}
+            _ = timeout(STATE_REBUILDS_FORGOTTEN_AFTER, changed) => {}
         }
     }
 

@@ -47,7 +47,7 @@ async fn add(cluster: &Cluster, writer: &Writer, compression: &Compression) {
 }
 
 /// Removes a dictionary that was unused at the last check too, so that a new one has time to be used. A leader without
-/// compression removes all of them: then earlier releases can read the cluster's snapshot files. Returns the unused ones.
+/// compression removes all of them, so that no further backup has them. Returns the unused ones.
 async fn remove(
     cluster: &Cluster,
     writer: &Writer,

@@ -1,15 +1,22 @@
-//! The first steps of a running member: it catches up, publishes itself, and reports that it is ready.
+//! The first steps of a running member: it catches up, compares its state with a quorum's, publishes itself, and reports
+//! that it is ready.
 
 use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join};
-use kvd_core::command::{Command, Publish};
+use kvd_core::command::{AlarmKind, Command, Publish};
 use kvd_storage::datadir::{Marker, MarkerFiles};
+use tokio::time::Instant;
 
 use super::supervisor::Done;
+use crate::agreement::hear;
+use crate::agreement::verdict::{contradicted, is_confirmed};
+use crate::apply::Applier;
 use crate::availability::Availability;
 use crate::cluster::{Cluster, has_started};
 use crate::handles::Handles;
+use crate::peer::identity::PROTOCOL;
+use crate::peer::table::PeerStatus;
 use crate::request::{Reader, Requests, Writer};
 use crate::threads::ReaderPool;
 
@@ -17,6 +24,7 @@ use crate::threads::ReaderPool;
 pub(super) struct Readiness {
     cluster: Cluster,
     availability: Arc<Availability>,
+    applier: Applier,
     reader: Arc<Reader>,
     writer: Arc<Writer>,
     readers: ReaderPool,
@@ -29,6 +37,7 @@ impl Readiness {
         Self {
             cluster: handles.cluster.clone(),
             availability: Arc::clone(&handles.availability),
+            applier: handles.applier.clone(),
             reader: Arc::clone(&requests.reader),
             writer: Arc::clone(&requests.writer),
             readers: handles.readers.clone(),
@@ -47,9 +56,16 @@ impl Readiness {
         // A new member's name must be in the list by the time that it has served a write.
         let is_new = !has_started(&self.cluster.view(), self.own.member);
         join(OptionFuture::from(is_new.then(|| self.publish())), self.recovered()).await;
-        self.publish().await;
-        self.availability.note_first_state();
-        self.cluster.raft.until_lead(|lead| lead.known().is_some()).await;
+        let published = async {
+            self.publish().await;
+            self.availability.note_first_state();
+        };
+        let compared = async {
+            self.cluster.raft.until_lead(|lead| lead.known().is_some()).await;
+            self.compare().await;
+            self.availability.note_compared();
+        };
+        join(published, compared).await;
         if self.cluster.peers.is_removed() || self.availability.fence().is_raised() {
             return Done;
         }
@@ -74,6 +90,35 @@ impl Readiness {
                 Ok(Err(_)) => tokio::time::sleep(timing.heartbeat).await,
                 Err(_) => {}
             }
+        }
+    }
+
+    /// Returns when a quorum has this member's state. A state that differs is not served: the comparison fences it, or
+    /// raises an alarm. If no common index is found in time, the member serves, and the regular samples decide.
+    async fn compare(&self) {
+        let (peers, own, fence) = (&self.cluster.peers, self.own.member, self.availability.fence());
+        let due = Instant::now() + peers.timing().confirmation();
+        loop {
+            let mut members = self.cluster.view().membership().1.clone();
+            // A call to a frozen member would hold the start up.
+            let is_present =
+                |id: &_| peers.table().get(id).is_some_and(|it| peers.present(it).is_some());
+            members.nodes.retain(|id, _| is_present(id) || Some(*id) == self.cluster.leader());
+            let told = hear(peers, own, members.nodes, &self.applier, fence).await;
+            let has_alarm =
+                self.cluster.view().alarms().iter().any(|it| it.1 == AlarmKind::Corrupt);
+            // The previous release has only the regular samples.
+            let is_older = |it: &PeerStatus| it.minor.is_some_and(|minor| minor < PROTOCOL.1);
+            let is_late = Instant::now() >= due || peers.table().values().any(is_older);
+            let is_overdue = is_late && contradicted(own, &told).is_none();
+            if is_confirmed(own, &told, &members.voters)
+                || fence.is_raised()
+                || has_alarm
+                || is_overdue
+            {
+                return;
+            }
+            tokio::time::sleep(peers.timing().retry()).await;
         }
     }
 

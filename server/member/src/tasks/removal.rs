@@ -9,13 +9,15 @@ use futures_util::FutureExt as _;
 use futures_util::future::{Fuse, FusedFuture as _};
 use kvd_core::mutants::{Mutant, active};
 use kvd_storage::datadir::{Marker, MarkerFiles};
+use kvd_storage::log::RaftLog;
 use tokio::time::{sleep, sleep_until};
 
 use super::supervisor::Done;
 use crate::availability::Availability;
 use crate::cluster::Cluster;
+use crate::fatal::FatalSignal;
 use crate::handles::Handles;
-use crate::peer::line::PERMANENTLY_REMOVED;
+use crate::peer::line::{LATER_ENTRIES, PERMANENTLY_REMOVED};
 use crate::peer::table::Table;
 use crate::presence::Presence;
 use crate::threads::ReaderPool;
@@ -27,6 +29,8 @@ pub(super) struct Removal {
     availability: Arc<Availability>,
     readers: ReaderPool,
     markers: MarkerFiles,
+    log: RaftLog,
+    fatal: FatalSignal,
     pause: SyncDelay,
 }
 
@@ -37,6 +41,8 @@ impl Removal {
             availability: Arc::clone(&handles.availability),
             readers: handles.readers.clone(),
             markers: handles.world.markers.clone(),
+            log: handles.log.clone(),
+            fatal: handles.world.fatal.clone(),
             pause: Arc::clone(&handles.world.pause),
         }
     }
@@ -46,17 +52,26 @@ impl Removal {
     pub(super) async fn run(self) -> Done {
         let _recording = Recording(self.cluster.peers.presence());
         self.until_removed().await;
-        tracing::warn!(
-            member = %self.cluster.own_id(), error = PERMANENTLY_REMOVED,
-            "this member was removed from the cluster and stops"
-        );
+        let last = self.log.state().last.unwrap_or_default();
+        let is_ahead = self.cluster.peers.is_ahead_of_forced(last);
+        if !is_ahead {
+            tracing::warn!(
+                member = %self.cluster.own_id(), error = PERMANENTLY_REMOVED,
+                "this member was removed from the cluster and stops"
+            );
+        }
         self.cluster.peers.note_removed();
         let markers = self.markers.clone();
-        let note = move || markers.write(&Marker::Removed(true));
+        let marker = if is_ahead { Marker::RemovedWithLaterEntries } else { Marker::Removed(true) };
+        let note = move || markers.write(&marker);
         if let Some(Err(error)) = self.readers.write(note).await {
             tracing::warn!(%error, "could not record on disk that this member was removed");
         }
-        self.availability.note_removed();
+        if is_ahead {
+            self.fatal.raise(LATER_ENTRIES.to_owned());
+        } else {
+            self.availability.note_removed();
+        }
         Done
     }
 

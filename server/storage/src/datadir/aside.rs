@@ -5,6 +5,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::disposal::{Found, Kind};
+use super::files::remove_file;
 use super::texts::parse_current;
 use super::{CURRENT, DataDir, DataDirError, MEMBER, number_of};
 use crate::sled_store;
@@ -42,26 +44,26 @@ impl DataDir {
         remove().map(|()| true).map_err(|error| self.io_error(error))
     }
 
-    /// Moves the unusable live state out of the way. Returns its new path, unless the state was empty. Deletes the
-    /// state that was set aside before, because several whole states would fill the device, and the newest tells most.
+    /// Moves the unusable live state out of the way. Returns its new path, unless the state was empty.
     pub fn set_aside(&mut self) -> Result<Option<PathBuf>, DataDirError> {
         let Some(path) = self.state() else { return Ok(None) };
-        // The next start deletes an empty state, like everything that CURRENT does not name.
         let aside = sled_store::holds_checkpoint(&path)
             .and_then(|holds| holds.then(|| sled_store::set_aside(&path)).transpose())
             .map_err(|error| self.io_error(error))?;
-        self.disk.remove_file(Path::new(CURRENT)).map_err(|error| self.io_error(error))?;
+        remove_file(&*self.disk, &self.root, Path::new(CURRENT))?;
         self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
-        self.current = None;
-        let Some(aside) = aside else { return Ok(None) };
-        for name in self.names()? {
-            if is_aside(&name) && aside.file_name() != Some(name.as_ref()) {
-                self.disk
-                    .remove_dir_all(&Path::new(MEMBER).join(name))
-                    .map_err(|error| self.io_error(error))?;
-            }
-        }
-        Ok(Some(aside))
+        self.known.live = None;
+        Ok(aside)
+    }
+
+    /// Sets the state aside that was live until CURRENT was lost, and returns its new path. It is not simply opened,
+    /// because an operator removes CURRENT to have a state replaced. If no other member has one, it is taken back.
+    pub fn set_orphan_aside(&mut self) -> Result<Option<PathBuf>, DataDirError> {
+        let Some(number) = self.known.orphan(&self.states()?.1) else { return Ok(None) };
+        sled_store::note_unopened(&self.state_path(number))
+            .map_err(|error| self.io_error(error))?;
+        self.known.live = Some(number);
+        self.set_aside()
     }
 
     /// Makes the set-aside state live again if it was set aside because it could not be opened. Returns its path. The
@@ -74,8 +76,7 @@ impl DataDir {
             return Ok(None);
         };
         let (number, path) = self.next_state()?;
-        // Switched first: the next start deletes a state that CURRENT does not name, and creates an empty one if the
-        // named one is missing.
+        // Switched first, so that no start takes it for a copy that was never installed.
         self.switch(number)?;
         fs::rename(self.member_path(&name), &path).map_err(|error| self.io_error(error))?;
         self.disk.sync_dir(Path::new(MEMBER)).map_err(|error| self.io_error(error))?;
@@ -88,6 +89,30 @@ impl DataDir {
         self.set_aside()?;
         let number = before.file_name().and_then(|name| number_of(name.to_str()?));
         number.map_or(Ok(()), |number| self.switch(number))
+    }
+
+    /// The names of all states, and what is known of each.
+    pub(super) fn states(&self) -> Result<(Vec<String>, Vec<Found>), DataDirError> {
+        let found = |name: String| {
+            let (number, path) = (number_of(&name)?, self.member_path(&name));
+            let kind = match is_aside(&name) {
+                true if sled_store::is_unopened(&path) => Kind::Unopened,
+                true => Kind::Rejected,
+                // An operator's copy.
+                false if path != self.state_path(number) => return None,
+                false if sled_store::holds_checkpoint(&path).unwrap_or(true) => Kind::Whole,
+                false => Kind::Unfinished,
+            };
+            Some((name, Found { number, kind }))
+        };
+        Ok(self.names()?.into_iter().filter_map(found).unzip())
+    }
+
+    /// Notes that the states that were set aside are never needed again.
+    pub(super) fn reject_aside(&self) -> Result<(), DataDirError> {
+        let aside = self.names()?.into_iter().filter(|name| is_aside(name));
+        let mut paths = aside.map(|name| self.member_path(&name));
+        paths.try_for_each(|it| sled_store::forget_attempts(&it)).map_err(|it| self.io_error(it))
     }
 
     fn member_path(&self, name: &str) -> PathBuf {

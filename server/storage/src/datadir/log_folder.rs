@@ -11,7 +11,7 @@ use kvd_core::ids::Index;
 use super::error::io_error;
 use super::files::{read_text, replace_text};
 use super::texts::{format_text, parse_format};
-use super::{DataDir, DataDirError, MEMBER, Marker, WAL};
+use super::{DataDir, DataDirError, MEMBER, Marker, WAL, unless_full};
 
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
@@ -32,15 +32,6 @@ pub enum FoundLog {
     Own(Box<dyn Send + Sync>),
     /// The folder does not exist, contains another member's log, or is used by another process.
     NotOurs,
-}
-
-/// Why a member's own folder has no log that could be opened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogFlaw {
-    /// The segments are gone.
-    Missing,
-    /// A file is damaged in this way.
-    Damaged(String),
 }
 
 /// The log's folder, locked by this process.
@@ -72,38 +63,40 @@ impl DataDir {
             other => other.map_err(at)?,
         };
         let format = folder.join(FORMAT);
-        match read_text(&*self.disk, &shown, &format)? {
-            Some(text) => {
-                let (found, _format) = parse_format(&text).map_err(|flaw| flaw.found_in(&shown))?;
-                if found != identity {
-                    let (root, log) = (root(), log());
-                    return Err(DataDirError::LogForeign { root, log, owner: identity, found });
-                }
+        let is_inside = folder == Path::new(WAL);
+        let owner = read_text(&*self.disk, &shown, &format).and_then(|text| {
+            text.map(|text| parse_format(&text)).transpose().map_err(|flaw| flaw.found_in(&shown))
+        });
+        let owner = match owner {
+            // Outside of the data directory, the folder may be another member's.
+            Err(DataDirError::Corrupt { .. }) if is_inside => None,
+            owner => owner?,
+        };
+        match owner {
+            Some((found, _format)) if found == identity => {}
+            Some((found, _format)) => {
+                return Err(DataDirError::LogForeign {
+                    root: root(),
+                    log: log(),
+                    owner: identity,
+                    found,
+                });
             }
-            None => match replace_text(
-                &*self.disk,
-                &shown,
-                &format,
-                &format_text(&identity, self.format),
-            ) {
-                // A member must start even on a full device. The folder inside the data directory needs the copy of
-                // FORMAT only when it is moved.
-                Err(DataDirError::Io { error, .. })
-                    if folder == Path::new(WAL) && error.kind() == io::ErrorKind::StorageFull => {}
-                other => other?,
-            },
+            None => {
+                let text = format_text(&identity, self.format);
+                let written = replace_text(&*self.disk, &shown, &format, &text);
+                // The folder inside the data directory needs the copy of FORMAT only when it is moved.
+                if is_inside { unless_full(written) } else { written }?;
+            }
         }
         self.log = Some(LogFolder { path: folder.to_owned(), _lock: lock });
         Ok(())
     }
 
-    /// Like [`DataDir::keep_log_in`], for a member that starts. If the member has served, the folder must have its log.
+    /// Like [`DataDir::keep_log_in`], for a member that starts. Returns whether it has served, and lost its log.
     /// A log counts as lost only in a folder that is known to be the right one, because a forgotten `--wal-dir` and an
     /// unmounted volume look the same, and must be refused.
-    pub fn resume_log_in(
-        &mut self,
-        folder: Option<&Path>,
-    ) -> Result<Option<LogFlaw>, DataDirError> {
+    pub fn resume_log_in(&mut self, folder: Option<&Path>) -> Result<bool, DataDirError> {
         let markers = self.markers().read()?;
         let path = folder.unwrap_or(Path::new(WAL));
         let is_inside = folder.is_none() && !self.disk.is_elsewhere(path);
@@ -111,27 +104,16 @@ impl DataDir {
         if is_missing && !self.names_in(path)?.unwrap_or_default().contains(&FORMAT.to_owned()) {
             // Nothing is created, so the operator can still move a log here.
             if is_inside && markers.log_inside {
-                return Ok(Some(LogFlaw::Missing));
+                return Ok(true);
             }
             self.ensure_log_is_in(folder)?;
             return Err(self.log_missing(path));
         }
-        match self.keep_log_in(folder) {
-            // Outside of the data directory, the folder may be another member's.
-            Err(DataDirError::Corrupt { what, .. }) if folder.is_none() => {
-                return Ok(Some(LogFlaw::Damaged(format!("the log is damaged: its {what}"))));
-            }
-            kept => kept?,
-        }
+        self.keep_log_in(folder)?;
         if is_inside != markers.log_inside {
-            match self.markers().write(&Marker::LogInside(is_inside)) {
-                // A member must start even on a full device.
-                Err(DataDirError::Io { error, .. })
-                    if error.kind() == io::ErrorKind::StorageFull => {}
-                other => other?,
-            }
+            unless_full(self.markers().write(&Marker::LogInside(is_inside)))?;
         }
-        Ok(is_missing.then_some(LogFlaw::Missing))
+        Ok(is_missing)
     }
 
     /// Moves the segments of a log into a folder beside them, which is named after an index, and leaves the log's folder
@@ -328,7 +310,7 @@ mod tests {
     fn served(folder: Option<&Path>) -> SimDisk {
         let disk = SimDisk::new();
         let mut dir = reopen(&disk);
-        assert_eq!(dir.resume_log_in(folder).unwrap(), None);
+        assert!(!dir.resume_log_in(folder).unwrap());
         segment(&disk, dir.wal());
         dir.markers().write(&Marker::Founding(false)).unwrap();
         for folder in [dir.wal(), Path::new(MEMBER), Path::new("")] {
@@ -354,19 +336,19 @@ mod tests {
             assert!(is_refused(&disk, Some(outside)), "the volume is not mounted");
         }
         disk.rename(Path::new("unmounted/FORMAT"), &outside.join(FORMAT)).unwrap();
-        assert_eq!(resume(&disk, Some(outside)).unwrap(), Some(LogFlaw::Missing));
+        assert!(resume(&disk, Some(outside)).unwrap());
 
         let disk = served(None);
         disk.rename(inside, outside).unwrap();
-        assert_eq!(resume(&disk, None).unwrap(), Some(LogFlaw::Missing));
-        assert_eq!(resume(&disk, Some(outside)).unwrap(), None);
+        assert!(resume(&disk, None).unwrap());
+        assert!(!resume(&disk, Some(outside)).unwrap());
         assert!(is_refused(&disk, None), "the flag was forgotten after the move");
 
         let disk = served(None);
         replace_text(&disk, inside, &inside.join(FORMAT), "rotten").unwrap();
-        assert!(matches!(resume(&disk, None), Ok(Some(LogFlaw::Damaged(_)))));
+        assert!(!resume(&disk, None).unwrap(), "its owner is known anyway");
         reopen(&disk).set_log_aside(None, Index(9)).unwrap();
-        assert_eq!(resume(&disk, None).unwrap(), Some(LogFlaw::Missing));
+        assert!(resume(&disk, None).unwrap());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The marker files: the notes that one run of a member leaves for its next start. They are read together, as
 //! [`Markers`], and written one at a time, as a [`Marker`]. `kvd-member` decides what a combination means.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +19,8 @@ pub(super) const AWAITED: &str = "AWAITED";
 pub(super) const REMOVED: &str = "REMOVED";
 const ADOPTION: &str = "ADOPTION";
 const DIVERGED: &str = "DIVERGED";
+const DROPPED: &str = "DROPPED";
+const FORCE_REFUSED: &str = "FORCE_REFUSED";
 const FORCED: &str = "FORCED";
 const FOUNDING: &str = "FOUNDING";
 const LOG_INSIDE: &str = "LOG_INSIDE";
@@ -39,8 +42,16 @@ pub struct Markers {
     /// FORCED: `--force-new-cluster` has acted, and every start since had the flag. The flag may stay in a manifest,
     /// and must not remove the members that have joined since.
     pub forced: bool,
+    /// FORCE_REFUSED: that flag was refused, and every start since had it. A supervisor repeats such a start until the
+    /// other members happen to be silent.
+    pub force_refused: bool,
+    /// DROPPED: the members that this one has removed with that flag, each with this member's last entry before that.
+    /// It only decides their last words, so damage makes it empty.
+    pub dropped: BTreeMap<MemberId, LogId>,
     /// REMOVED: the member was removed for good. The members that reported it may be absent at the next start.
     pub removed: bool,
+    /// REMOVED has a text: the member was removed by force, and has entries that the forced cluster lacks.
+    pub has_later_entries: bool,
     /// AWAITED: the entry that the member must have before it takes part in an election, or the zero entry. The members
     /// that reported it as acknowledged or committed may be absent at the next start.
     pub awaited: LogId,
@@ -68,8 +79,14 @@ pub enum Marker {
     Founding(bool),
     /// See [`Markers::forced`].
     Forced(bool),
+    /// See [`Markers::force_refused`].
+    ForceRefused(bool),
+    /// See [`Markers::dropped`].
+    Dropped(BTreeMap<MemberId, LogId>),
     /// See [`Markers::removed`].
     Removed(bool),
+    /// See [`Markers::has_later_entries`].
+    RemovedWithLaterEntries,
     /// See [`Markers::awaited`].
     Awaited(LogId),
     /// See [`Markers::divergence`].
@@ -151,10 +168,15 @@ impl MarkerFiles {
         let has = |name: &str| names.iter().any(|found| found == name);
         let awaited = self.parse(&names, AWAITED, parse_awaited);
         Ok(Markers {
-            has_format: has("FORMAT"),
+            has_format: has("FORMAT") || has("FORMAT.copy"),
             founding: has(FOUNDING),
             forced: has(FORCED),
+            force_refused: has(FORCE_REFUSED),
+            dropped: self.parse(&names, DROPPED, parse_dropped).ok().flatten().unwrap_or_default(),
             removed: has(REMOVED),
+            has_later_entries: has(REMOVED)
+                && !read_text(&*self.disk, &self.root, &path(REMOVED))
+                    .is_ok_and(|text| text.is_none_or(|text| text.is_empty())),
             awaited_error: awaited.as_ref().err().map(ToString::to_string),
             awaited: awaited.unwrap_or_default().unwrap_or_default(),
             divergence: self.parse(&names, DIVERGED, parse_divergence)?.unwrap_or_default(),
@@ -173,7 +195,10 @@ impl MarkerFiles {
             Marker::Founding(false) if !self.read()?.founding => Ok(()),
             Marker::Founding(exists) => self.set(FOUNDING, *exists),
             Marker::Forced(exists) => self.set(FORCED, *exists),
+            Marker::ForceRefused(exists) => self.set(FORCE_REFUSED, *exists),
+            Marker::Dropped(members) => self.replace(DROPPED, dropped_text(members)),
             Marker::Removed(exists) => self.set(REMOVED, *exists),
+            Marker::RemovedWithLaterEntries => self.replace(REMOVED, "later entries\n".to_owned()),
             Marker::Awaited(entry) => self.replace(AWAITED, awaited_text(*entry)),
             Marker::Diverged(none) if *none == Divergence::default() => self.set(DIVERGED, false),
             Marker::Diverged(divergence) => self.replace(DIVERGED, divergence_text(divergence)),
@@ -256,6 +281,18 @@ fn parse_awaited(text: &str) -> Option<LogId> {
         node: MemberId(u64::from_str_radix(field("leader")?, 16).ok()?),
         index: Index(field("index")?.parse().ok()?),
     })
+}
+
+fn dropped_text(members: &BTreeMap<MemberId, LogId>) -> String {
+    members.iter().map(|(id, last)| format!("member {id}\n{}", awaited_text(*last))).collect()
+}
+
+fn parse_dropped(text: &str) -> Option<BTreeMap<MemberId, LogId>> {
+    let member = |text: &str| {
+        let (id, last) = text.split_once('\n')?;
+        Some((MemberId(u64::from_str_radix(id, 16).ok()?), parse_awaited(last)?))
+    };
+    text.split("member ").skip(1).map(member).collect()
 }
 
 fn repair_text(repair: Repair) -> String {
@@ -367,6 +404,14 @@ mod tests {
             check(Marker::Forced(exists), Markers { forced: exists, ..new.clone() });
         }
         for exists in [true, false] {
+            check(Marker::ForceRefused(exists), Markers { force_refused: exists, ..new.clone() });
+        }
+        for dropped in [[(MemberId(0x1b), ENTRY), (MemberId(2), ENTRY)].into(), BTreeMap::new()] {
+            check(Marker::Dropped(dropped.clone()), Markers { dropped, ..new.clone() });
+        }
+        let later = Markers { removed: true, has_later_entries: true, ..new.clone() };
+        check(Marker::RemovedWithLaterEntries, later);
+        for exists in [false, true, false] {
             check(Marker::Removed(exists), Markers { removed: exists, ..new.clone() });
         }
         for (fetch_from, rebuilds) in

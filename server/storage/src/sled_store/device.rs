@@ -153,19 +153,18 @@ impl Device {
     }
 }
 
-/// The last sequence recorded as committed; `None` if there is none.
+/// The last sequence recorded as committed; `None` if there is none. A damaged witness counts as none, and is written
+/// again: it only guards against further damage.
 pub(crate) fn witnessed(dir: &Path) -> io::Result<Option<u64>> {
     let text = match fs::read(dir.join(COMMITTED)) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let sequence = std::str::from_utf8(&text).ok().and_then(|text| {
+    Ok(std::str::from_utf8(&text).ok().and_then(|text| {
         let sequence = text.strip_prefix("kvd checkpoint ")?.split(' ').next()?.parse().ok()?;
         (witness_text(sequence) == text).then_some(sequence)
-    });
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "file COMMITTED is damaged");
-    sequence.map(Some).ok_or_else(damaged)
+    }))
 }
 
 /// Whether anything was ever committed in a directory, even if it is damaged now.

@@ -98,6 +98,12 @@ pub(crate) fn is_unopened(dir: &Path) -> bool {
     attempts(dir).is_ok_and(|attempts| attempts > 0)
 }
 
+/// Makes [`is_unopened`] true, durably. The marker is empty, so that it needs no room.
+pub(crate) fn note_unopened(dir: &Path) -> io::Result<()> {
+    File::create(dir.join(MARKER))?;
+    File::open(dir)?.sync_all()
+}
+
 /// Resets the number of attempts, durably.
 pub(crate) fn forget_attempts(dir: &Path) -> io::Result<()> {
     match fs::remove_file(dir.join(MARKER)) {
@@ -167,10 +173,7 @@ pub(super) fn beside<A: Send, B>(
 }
 
 fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError> {
-    let witnessed = match device::witnessed(dir) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(broken(error)),
-        other => other.map_err(|error| io_error(dir, error))?,
-    };
+    let witnessed = device::witnessed(dir).map_err(|error| io_error(dir, error))?;
     let tree = open_sled(dir, CACHE_BYTES)?;
     if tree.tree_names().len() != 1 {
         return Err(broken("a second tree is there"));

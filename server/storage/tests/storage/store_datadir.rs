@@ -78,26 +78,28 @@ fn what_is_not_ours_is_refused() {
 }
 
 #[test]
-fn damage_is_refused() {
+fn only_the_loss_of_both_copies_of_format_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let root = folder.path();
+    let (root, path) = (folder.path(), folder.path().join("member/FORMAT"));
     let mut dir = open(root, Some(identity(1, 1))).unwrap();
     dir.switch(1).unwrap();
+    let older = fs::read(&path).unwrap();
+    dir.require(kvd_core::codec::Format::Second).unwrap();
     drop(dir);
-    for name in ["member/FORMAT", "member/CURRENT"] {
-        let path = root.join(name);
-        let text = fs::read(&path).unwrap();
-        for len in 0..text.len() {
-            fs::write(&path, &text[..len]).unwrap();
-            assert!(matches!(refusal(root, None), DataDirError::Corrupt { .. }), "{name} {len}");
-        }
-        for huge in [vec![0xff; 30], vec![b'a'; 100_000]] {
-            fs::write(&path, huge).unwrap();
-            assert!(matches!(refusal(root, None), DataDirError::Corrupt { .. }));
-        }
-        fs::write(&path, &text).unwrap();
+    let text = fs::read(&path).unwrap();
+    let mut damaged: Vec<_> = (0..text.len()).map(|len| text[..len].to_vec()).collect();
+    damaged.extend([vec![0xff; 30], vec![b'a'; 100_000]]);
+    for bytes in damaged.iter().chain([&older]) {
+        fs::write(&path, bytes).unwrap();
+        assert_eq!(open(root, None).unwrap().identity(), Some(identity(1, 1)));
+        assert_eq!(fs::read(&path).unwrap(), text);
     }
-    fs::remove_file(root.join("member/FORMAT")).unwrap();
+    fs::remove_file(root.join("member/FORMAT.copy")).unwrap();
+    for bytes in damaged {
+        fs::write(&path, bytes).unwrap();
+        assert!(matches!(refusal(root, None), DataDirError::Corrupt { .. }));
+    }
+    fs::remove_file(path).unwrap();
     assert!(matches!(refusal(root, Some(identity(1, 1))), DataDirError::Corrupt { .. }));
 }
 
@@ -145,6 +147,7 @@ fn states_are_switched_set_aside_and_cleaned_up() {
 
     live_state(&mut dir, true);
     let next = dir.set_aside().unwrap().unwrap();
+    dir.remove_stale().unwrap();
     assert!(next.exists() && !aside.exists(), "until another one is");
 }
 

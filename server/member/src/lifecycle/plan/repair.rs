@@ -48,7 +48,7 @@ pub(super) fn await_leader(facts: &Facts, own: Identity, loss: Loss) -> Plan {
         return Plan::Refuse(Refusal::Twin { member: own.member, urls: urls.clone() });
     }
     if wait.is_removed {
-        return Plan::Mark(Marker::Removed(true));
+        return super::note_removal(facts);
     }
     let (Some(first), Some(entry)) = (wait.first, wait.newest) else {
         return Plan::Learn(Question::Commit);

@@ -60,6 +60,7 @@ const TABLE: &[(&[Fact], &str)] = &[
     (&[LogLacksEntry, OwnState, NotForced],     "Restart"),
     // --force-new-cluster.
     (&[Forced, QuorumRuns],                     "Refuse(QuorumRuns"),
+    (&[Forced, RefusedBefore],                  "Refuse(RefusedBefore"),
     (&[Forced, NotAMember],                     "Refuse(Removed"),
     (&[Forced, QuorumLost],                     "GoAlone"),
     (&[Forced, EmptyLog, MarkedRemoved],        "Refuse(Removed"),
@@ -118,6 +119,7 @@ enum Fact {
     SentAtOnce, SentLate,
     FetchSaysRemoved, FetchSucceeds,
     QuorumLost, QuorumRuns, NotAMember,
+    RefusedBefore, NeverRefused,
     UpToDate, Behind, OldCopy, Twin, CalledAsRemoved,
     // One of three members runs a release before the previous one, or two do.
     OneOutdated, AmongOutdated,
@@ -259,6 +261,7 @@ fn after_the_lock(case: &mut Case) -> Plan {
             Plan::Open { .. } => open(case, &mut facts),
             Plan::Learn(question) => learn(&question, case, &mut facts),
             Plan::Mark(Marker::Forced(forced)) => facts.markers.forced = forced,
+            Plan::Mark(Marker::ForceRefused(refused)) => facts.markers.force_refused = refused,
             Plan::Mark(Marker::Removed(removed)) => facts.markers.removed = removed,
             Plan::Mark(Marker::Awaited(awaited)) => facts.markers.awaited = awaited,
             Plan::Mark(Marker::Diverged(divergence)) => facts.markers.divergence = divergence,
@@ -327,7 +330,14 @@ fn is_safe(step: &Plan, case: &Case, facts: &Facts) -> bool {
         // Data is deleted, and the flags name the ids, only if no other member relies on the directory.
         Plan::Identify(Identify::Abandon(_)) => has(Unused),
         Plan::Identify(Identify::Create(_) | Identify::Derive | Identify::Request) => !has(Used),
-        Plan::DropLog => has(LogLacksEntry) && (!facts.state.is_own || has(Forced)),
+        Plan::DropLog => {
+            has(LogLacksEntry)
+                && (!facts.state.is_own || has(Forced))
+                && !has(QuorumRuns)
+                && !has(RefusedBefore)
+                && has(Forced) == facts.survivors.is_some()
+        }
+        Plan::Refuse(Refusal::QuorumRuns(_)) => facts.markers.force_refused,
         // A log is given up only after an election without the member, and begun anew only with a state from after it.
         Plan::Mark(Marker::Repair(Some(repair))) => {
             has(Commits) && (has(IsLearner) || repair.entry.term > entry(LAST).term)
@@ -347,7 +357,7 @@ fn is_safe(step: &Plan, case: &Case, facts: &Facts) -> bool {
         Plan::Resume { electable_from } | Plan::CatchUp { electable_from } => {
             may_run() && is_settled && is_informed(electable_from) && !has(AwaitedDamaged)
         }
-        Plan::GoAlone { .. } => may_run() && has(Forced) && has(QuorumLost),
+        Plan::GoAlone { .. } => may_run() && has(Forced) && has(QuorumLost) && has(NeverRefused),
         _ => true,
     }
 }
@@ -472,6 +482,7 @@ fn learn(question: &Question, case: &mut Case, facts: &mut Facts) {
         Question::LogFits => facts.log_fits = Some(case.is(LogHasEntry, LogLacksEntry)),
         Question::Survivors => {
             let fact = case.pick(&[QuorumLost, QuorumRuns, NotAMember]);
+            facts.markers.force_refused = case.is(RefusedBefore, NeverRefused);
             let voters = vec![(1..=5).map(MemberId).collect()];
             facts.survivors = Some(Survivors {
                 membership: Membership { voters, nodes: members(5) },

@@ -62,6 +62,10 @@ impl Stores for Busy {
         self.stores.sled()
     }
 
+    fn note_running(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     fn allow_shards(&self) {}
 
     fn supersede(&self) -> Result<(), StoreError> {
