@@ -128,7 +128,7 @@ fn a_snapshot_has_no_value_that_was_compacted_away() -> Result<()> {
         || metric(&cluster.endpoints()[0], "etcd_disk_wal_write_bytes_total")?.context("a metric");
     wait::until("the value is a dictionary", || {
         let before = logged()?;
-        caller.put("secret", secret("RETIRED"))?;
+        caller.put("secret", secret(&format!("RETIRED-{before}")))?;
         Ok((1..OBJECT_BYTES as u64 / 2).contains(&(logged()? - before)))
     })?;
     let revision = caller.put("secret", secret("present"))?;

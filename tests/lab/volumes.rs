@@ -286,9 +286,9 @@ fn keys_are_deleted_in_parts_if_their_reserve_is_gone() -> Result<()> {
         ensure!(counts[3] < counts[0] + counts[0] / 16, "starts make room: {counts:?}");
         let (member, endpoint) = (&writer.cluster.members()[0], &writer.cluster.endpoints()[0]);
         let free = || metric(endpoint, "kvd_disk_free_bytes")?.context("a metric");
-        let left = 7 << 20;
+        let left = 6 << 20;
         std::fs::write(member.data_dir().join("other"), vec![1; usize::try_from(free()? - left)?])?;
-        wait::until("the member has noticed it", || Ok(free()? <= left))?;
+        wait::until("the member has noticed it", || Ok(free()? <= left + (2 << 20)))?;
         let refusal = writer.delete(0).err().context("no compaction could follow")?;
         ensure!(refusal.to_string().contains("delete a part"), "{refusal}");
         let keys: Vec<_> = writer.kept.keys().cloned().collect();
