@@ -175,7 +175,7 @@ pub const LOG_RETAINED_BYTES: u64 = 64 << 20;
 
 /// Percentage of the state's size: no more log than that is kept for such a peer, because sending the missing part of
 /// the state costs less.
-pub(crate) const LOG_RETAINED_PERCENT: u64 = 12;
+pub(crate) const LOG_RETAINED_PERCENT: u64 = 8;
 
 /// Bytes of log kept for such a peer however small the state is.
 pub(crate) const LOG_RETAINED_BYTES_MIN: u64 = 16 << 20;

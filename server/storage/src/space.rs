@@ -146,7 +146,7 @@ impl SpaceWatch {
         let missing = wanted.saturating_sub(ballast.bytes);
         // A failure is retried at the next measurement. The level must be reported anyway, or a member that has room
         // again would refuse writes forever.
-        if ballast.bytes > 2 * wanted && room.level == Level::Plenty {
+        if ballast.bytes > wanted + wanted / 4 && room.level == Level::Plenty {
             let _tried_again = ballast.shrink(wanted);
         } else if missing > 0 && 2 * missing <= room.growth_bytes() {
             let _tried_again = ballast.grow(&*self.disk, missing);

@@ -94,6 +94,7 @@ impl Purge {
         mut levels: watch::Receiver<Level>,
     ) -> Result<(), PurgeError> {
         let (mut done, mut due) = (Index(0), Instant::now() + CHECKPOINT_INTERVAL);
+        let mut old = Index(0);
         loop {
             let changed = async {
                 tokio::select! {
@@ -105,7 +106,7 @@ impl Purge {
             if let Ok(Ok(())) = timeout_at(due, changed).await {
                 self.checkpoints.report();
                 self.raft.report_checkpoint().await?;
-                if let Some(upto) = self.upto() {
+                if let Some(upto) = self.upto(Index(0)) {
                     self.raft.purge(upto).await?;
                 }
                 continue;
@@ -115,13 +116,19 @@ impl Purge {
             {
                 done = meta.applied.index;
             }
-            due = Instant::now() + CHECKPOINT_INTERVAL;
+            if let Some(upto) =
+                self.upto(old).filter(|upto| *upto <= old && *upto > self.raft.purged())
+            {
+                self.raft.purge(upto).await?;
+            }
+            (old, due) = (done, Instant::now() + CHECKPOINT_INTERVAL);
         }
     }
 
     /// The entry up to which the log may be purged now. Entries for peers that were away or are being sent a snapshot
-    /// stay, and so do those that the backup lacks, as far as there is room for them.
-    fn upto(&self) -> Option<Index> {
+    /// stay, and so do those that the backup lacks, as far as there is room for them. Of the entries up to `old`, only the
+    /// least bytes stay, so that the log shrinks after a burst.
+    fn upto(&self, old: Index) -> Option<Index> {
         let (log, view, room) = (&self.log, self.published.view(), self.volume.room());
         if active(Mutant::PurgeEarly) {
             log.purge(view.at());
@@ -133,6 +140,9 @@ impl Purge {
         let by_entries = Index(view.at().index.0.saturating_sub(self.entries));
         let by_bytes = if least == 0 { by_entries } else { log.beyond_newest(least) };
         let mut upto = by_entries.min(by_bytes).max(log.beyond_newest(most));
+        if self.entries == ENTRIES_DEFAULT {
+            upto = upto.max(old.min(by_bytes));
+        }
         upto = upto.min(self.checkpoints.purgeable()?.index);
         let bytes_max = room.log_bytes_max(log.bytes());
         // A peer that is being sent a snapshot needs the entries after it next. Without them, a slow transfer would be

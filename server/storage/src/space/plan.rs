@@ -103,7 +103,7 @@ impl Plan {
     /// Bytes of the next segment of a log of this length. A power of two, so that most segments can be reused.
     #[must_use]
     pub fn segment_bytes(self, log_bytes: u64) -> u64 {
-        1 << (log_bytes / 4).clamp(self.grain, self.log_unit.min(64 * self.grain)).ilog2()
+        1 << (log_bytes / 8).clamp(self.grain, self.log_unit.min(64 * self.grain)).ilog2()
     }
 
     /// Bytes from which a shard takes no more blocks. Each open shard keeps up to 256 of its pages in memory, so they
