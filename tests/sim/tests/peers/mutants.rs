@@ -31,7 +31,7 @@ const FOUND_BY_SEEDS: &[(&str, u64, &str)] = &[
     ("compaction-local", 1, "acknowledged no write"),
     ("compaction-too-far", 4, "SkippedRevision"),
     ("compare-stale", 3, "state machine safety"),
-    ("discarded-retried", 36, "DuplicatedWrite"),
+    ("discarded-retried", 84, "DuplicatedWrite"),
     ("event-lost-on-resume", 0, "SkippedRevision"),
     ("event-twice", 1, "not asked for: Event"),
     ("filter-forgotten", 0, "WatchFilter"),
