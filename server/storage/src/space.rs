@@ -143,11 +143,13 @@ impl SpaceWatch {
         };
         let Devices { state, ballast, .. } = &mut *devices;
         let wanted = room.plan.ballast_bytes(state.volume.own_bytes);
+        // It must not give way to another program that fills the volume.
+        let most = Plan::new(self.grain, u64::MAX).ballast_bytes(state.volume.own_bytes);
         let missing = wanted.saturating_sub(ballast.bytes);
         // A failure is retried at the next measurement. The level must be reported anyway, or a member that has room
         // again would refuse writes forever.
-        if ballast.bytes > wanted + wanted / 4 && room.level == Level::Plenty {
-            let _tried_again = ballast.shrink(wanted);
+        if ballast.bytes > most + most / 4 && room.level == Level::Plenty {
+            let _tried_again = ballast.shrink(most);
         } else if missing > 0 && 2 * missing <= room.growth_bytes() {
             let _tried_again = ballast.grow(&*self.disk, missing);
         }
@@ -297,6 +299,8 @@ mod tests {
     fn the_ballast_goes_only_if_that_helps_and_comes_back() {
         let disk = SimDisk::new();
         let watch = watch(&disk);
+        assert_eq!((watch.measure().unwrap().level, used(&disk)), (Level::Plenty, 16));
+        disk.set_free(60 * GRAIN);
         assert_eq!((watch.measure().unwrap().level, used(&disk)), (Level::Plenty, 16));
         disk.set_free(15 * GRAIN);
         assert_eq!(watch.measure().unwrap().level, Level::Low);

@@ -23,9 +23,10 @@ struct Blocks {
 }
 
 impl Blocks {
-    /// `None` if there is no limit. ext4 keeps 2 % of its blocks, or 4,096, even from root.
+    /// `None` if there is no limit. ext4 keeps 2 % of its blocks, or 4,096, even from root. `all` lacks up to a
+    /// seventh of its blocks, which hold metadata.
     fn usable(self, has_reserve_of_root: bool) -> Option<u64> {
-        let for_root = self.free.saturating_sub((self.all / 32).min(4096));
+        let for_root = self.free.saturating_sub((self.all / 43).min(4096));
         (self.all > 0).then_some(self.available.max(if has_reserve_of_root { for_root } else { 0 }))
     }
 }
