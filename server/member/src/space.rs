@@ -175,14 +175,18 @@ impl Space {
         // The other members admit writes too, which this one does not see.
         let members = voters.len().max(1) as u64;
         let admitted = members * self.admitted.load(Ordering::Relaxed);
+        let (purged, state_bytes) = (self.raft.purged(), self.report().state_bytes);
         let offer = |member: MemberId| {
             let room = self.room(member)?;
-            Some(Offer {
+            let offer = Offer {
                 growth_bytes: room.growth_bytes,
                 slack_bytes: room.slack_bytes,
                 later_bytes: self.log.bytes_after(Index(room.stored)) + admitted,
                 is_freeing: room.freed_revision.is_none_or(|freed| freed < compacted.0),
-            })
+            };
+            let is_behind = member != self.raft.own_id() && Index(room.applied) < purged;
+            let is_stuck = room.applied == 0 && room.stored > 0;
+            Some(if is_behind { offer.after_state(state_bytes, is_stuck) } else { offer })
         };
         let offers: Vec<_> = voters.iter().map(|voter| offer(*voter)).collect();
         let leader = self.raft.leader().and_then(|it| offer(it.leader));

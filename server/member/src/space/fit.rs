@@ -27,6 +27,16 @@ pub(super) struct Offer {
 }
 
 impl Offer {
+    /// The offer of a member that seems to need a whole state beside its own before it can take entries. If that does not
+    /// fit, another member would acknowledge the writes, and lose its reserve. The report may only be old, unless the member
+    /// says that it is stuck.
+    pub(super) fn after_state(self, state_bytes: u64, is_stuck: bool) -> Self {
+        if state_bytes <= self.growth_bytes {
+            return self;
+        }
+        Self { growth_bytes: 0, is_freeing: !is_stuck, ..self }
+    }
+
     fn fit(self, bytes: u64) -> Fit {
         let Self { growth_bytes, later_bytes, slack_bytes, is_freeing } = self;
         match growth_bytes.checked_sub(owed(later_bytes.saturating_add(bytes), slack_bytes)) {
@@ -71,6 +81,17 @@ mod tests {
         ] {
             assert_eq!(of_quorum(voters, leader, 1), expected, "{voters:?} under {leader:?}");
         }
+    }
+
+    #[test]
+    fn room_counts_only_if_the_member_can_catch_up() {
+        let fit = |state_bytes, is_stuck| {
+            offer(100).map(|it| it.after_state(state_bytes, is_stuck).fit(1))
+        };
+        assert_eq!(
+            [fit(100, true), fit(101, false), fit(101, true)],
+            [Yes(50), Soon, No].map(Some)
+        );
     }
 
     #[test]
