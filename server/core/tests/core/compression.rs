@@ -416,19 +416,31 @@ impl Pair {
     }
 }
 
+fn take_all(steps: &[Step]) {
+    let (member, plain) = (Member::new(), Member::new());
+    let mut pair = Pair { member, plain, prepared: None, converted: Vec::new(), in_flight: None };
+    for (number, step) in (0..).zip(steps) {
+        pair.take(number, step);
+        pair.member.state.check().unwrap();
+        assert!(pair.member.content() == pair.plain.content(), "after step {number}");
+        if matches!(step, Step::Checkpoint) {
+            // A crash at this moment.
+            open(&pair.member.store).check().unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_merge_frees_no_block_that_died_before_its_checkpoint() {
+    use Step::{Checkpoint, Compact, Merge, Put, Sweep};
+    let stored = [Put(0, None, false), Put(1, None, false), Checkpoint, Checkpoint];
+    let unwritten = [Put(0, Some(0), false), Put(0, None, false)];
+    take_all(&[&stored[..], &unwritten, &[Compact, Sweep, Merge, Checkpoint, Checkpoint]].concat());
+}
+
 proptest! {
     #[test]
     fn compression_changes_nothing_that_clients_see(steps in proptest::collection::vec(step(), 1..80)) {
-        let (member, plain) = (Member::new(), Member::new());
-        let mut pair = Pair { member, plain, prepared: None, converted: Vec::new(), in_flight: None };
-        for (number, step) in (0..).zip(&steps) {
-            pair.take(number, step);
-            pair.member.state.check().unwrap();
-            prop_assert!(pair.member.content() == pair.plain.content(), "after step {}", number);
-            if matches!(step, Step::Checkpoint) {
-                // A crash at this moment.
-                open(&pair.member.store).check().unwrap();
-            }
-        }
+        take_all(&steps);
     }
 }

@@ -92,13 +92,15 @@ impl History {
         let is_stored = |id: BlockId| !self.parts().sealed.contains_key(&id.first);
         let is_picked =
             |slot: &Slot| BlockUse::of(slot).is_some_and(is_wanted) && is_stored(slot.id);
+        // A checkpoint can free only what the store has.
+        let is_garbage = |slot: &Slot| slot.is_dead() && is_stored(slot.id);
         let mut living = 0;
         let run =
             self.slots_after(after).skip_while(|slot| !is_picked(slot)).take(MERGE_BLOCKS_MAX);
         let slots: Vec<Slot> = run
             .take_while(|slot| {
                 living += slot.living();
-                living <= MERGE_RECORDS_MAX && (slot.is_dead() || is_picked(slot))
+                living <= MERGE_RECORDS_MAX && (is_garbage(slot) || is_picked(slot))
             })
             .collect();
         let Some(last) = slots.iter().rfind(|slot| slot.records > 0).map(|slot| slot.id.first)
