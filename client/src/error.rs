@@ -101,6 +101,8 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         Some(error) if error.may_still_happen() => Verdict::MayBeDone,
         Some(_) => Verdict::Refused,
         None => match status.code() {
+            // The request needs a value that is lost.
+            Code::DataLoss if status.message().starts_with("kvd: ") => Verdict::Refused,
             Code::Unavailable
             | Code::Unknown
             | Code::Internal

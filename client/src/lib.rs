@@ -47,6 +47,7 @@ mod balance;
 mod cache;
 mod client;
 pub mod concurrency;
+mod damage;
 mod discover;
 mod error;
 mod etcd_error;

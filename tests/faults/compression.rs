@@ -187,8 +187,7 @@ fn the_scrub_finds_damage_that_no_client_reads() -> Result<()> {
         fs::File::options().write(true).open(file)?.write_all_at(b"damage", 40)?;
     }
     member.restart()?;
-    member.wait_log("restarting to repair the state")?;
-    member.wait_log("broken checkpoints are set aside")?;
+    member.wait_log("repaired a damaged block")?;
     wait::ok("it has the values again", || ensure_whole(&cluster.endpoints()[0]))?;
     caller.ensure_same_hashes()
 }

@@ -8,6 +8,7 @@ mod bounds;
 mod certificates;
 mod compression;
 mod console;
+mod damage;
 mod diverged;
 mod fatal;
 mod hazards;

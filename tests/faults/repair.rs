@@ -16,7 +16,7 @@ use kvd_tests::fault::metrics::write_until;
 use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::values::noise;
 
-use crate::start::{Undo, damage_states, first_segment, flip, segments};
+use crate::start::{Undo, damage_states, flip, log_end, segments};
 
 /// Three members, each with a checkpoint and with the key `k`.
 fn three() -> anyhow::Result<(Cluster, Caller)> {
@@ -29,9 +29,10 @@ fn three() -> anyhow::Result<(Cluster, Caller)> {
     Ok((cluster, caller))
 }
 
-/// Flips a bit in the first frame after the head of the log.
+/// Flips a bit in the last frame of the log, which may have been acknowledged.
 fn rot(data_dir: &Path) -> anyhow::Result<Undo> {
-    flip(first_segment(data_dir)?, 520, 3)?.context("a flip can be undone")
+    let (segment, end) = log_end(data_dir)?;
+    flip(segment, end, 3)?.context("a flip can be undone")
 }
 
 /// Waits until a member is repaired and serves, with the same history as the others.
@@ -63,8 +64,8 @@ fn a_damaged_log_is_set_aside_and_repaired_in_a_newer_term() -> anyhow::Result<(
     let term = caller.status(&endpoints[leader])?.raft_term;
     cluster.member(member).kill()?;
     let data_dir = cluster.members()[member].data_dir().to_owned();
+    let segment = log_end(&data_dir)?.0;
     let _undo = rot(&data_dir)?;
-    let segment = first_segment(&data_dir)?;
     let damaged = fs::read(&segment)?;
     cluster.member(member).spawn()?;
     ensure_repaired(&cluster, member)?;
@@ -171,7 +172,9 @@ fn a_running_member_that_reads_a_damaged_entry_repairs_itself() -> anyhow::Resul
     segments.retain(|path| path.metadata().is_ok_and(|file| file.len() > 1 << 20));
     flip(segments.into_iter().nth(3).context("few segments hold a value")?, 500_000, 3)?;
     cluster.member(behind).spawn()?;
-    ensure_repaired(&cluster, leader)
+    cluster.members()[leader].wait_log("the log is whole again")?;
+    wait::ok("it accepts a write", || caller.put("after", "the repair"))?;
+    Caller::new(&cluster.endpoints())?.ensure_same_hashes()
 }
 
 /// The log is not lost, so a repair would hide the mistake.

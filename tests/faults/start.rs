@@ -94,6 +94,15 @@ fn is_of_sled(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str().to_string_lossy().starts_with("state-"))
 }
 
+/// The segment with the last frame of a log that has reused none, and the offset of that frame's last byte that is not zero.
+pub(crate) fn log_end(data_dir: &Path) -> anyhow::Result<(PathBuf, u64)> {
+    let last = |path: PathBuf| {
+        let end = fs::read(&path).ok()?.iter().rposition(|byte| *byte != 0)?;
+        Some((path, end as u64))
+    };
+    segments(data_dir)?.into_iter().rev().find_map(last).context("the log is empty")
+}
+
 pub(crate) type Undo = Box<dyn FnOnce() -> anyhow::Result<()>>;
 
 /// Flips one bit of a file; undo flips it back.
@@ -332,11 +341,11 @@ fn no_small_file_is_needed() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A flipped bit in acknowledged entries must be reported, not cut off with the rest of the log.
+/// A flipped bit in the last frame must be reported, not cut off like a torn write.
 #[test]
-fn a_flipped_bit_in_the_log_is_refused_without_peers() -> anyhow::Result<()> {
-    let damage = |data_dir: &Path| flip(first_segment(data_dir)?, 100_000, 3);
-    refuses(damage, &["log", "damaged", "restore"])
+fn a_flipped_bit_at_the_end_of_the_log_is_refused_without_peers() -> anyhow::Result<()> {
+    let damage = |data_dir: &Path| log_end(data_dir).and_then(|(path, end)| flip(path, end, 3));
+    refuses(damage, &["log", "damaged", "salvage", "restore"])
 }
 
 #[test]
@@ -422,10 +431,6 @@ pub(crate) fn damage_states(data_dir: &Path) -> anyhow::Result<()> {
     }
     ensure!(damaged > 0, "there is no state to damage");
     Ok(())
-}
-
-pub(crate) fn first_segment(data_dir: &Path) -> anyhow::Result<PathBuf> {
-    segments(data_dir)?.into_iter().next().context("the log has a segment")
 }
 
 /// From the oldest to the newest.

@@ -8,6 +8,7 @@ mod backlog;
 mod balancers;
 mod console;
 mod crowd;
+mod damage;
 mod disk_full;
 mod doctor;
 mod failover;

@@ -1,6 +1,7 @@
 //! Large values. A repeated byte would take no space in the log, in the store or between members.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -39,6 +40,31 @@ pub fn state_dir(data_dir: &Path) -> Result<PathBuf> {
 /// The files with a member's large values.
 pub fn value_files(data_dir: &Path) -> Result<Vec<PathBuf>> {
     fs::read_dir(state_dir(data_dir)?.join("values"))?.map(|entry| Ok(entry?.path())).collect()
+}
+
+/// All files below a directory, in order.
+pub fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        files.extend(if path.is_dir() { files_below(&path)? } else { vec![path] });
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// Flips a bit wherever a file below a directory has this text, which must be somewhere.
+pub fn flip_text(dir: &Path, text: &str) -> Result<()> {
+    let mut flipped = 0;
+    for path in files_below(dir)? {
+        let (bytes, file) = (fs::read(&path)?, fs::File::options().write(true).open(&path)?);
+        for (at, _) in (0..).zip(bytes.windows(text.len())).filter(|it| it.1 == text.as_bytes()) {
+            file.write_all_at(&[text.as_bytes()[0] ^ 1], at)?;
+            flipped += 1;
+        }
+    }
+    ensure!(flipped > 0, "{text} is not in {}", dir.display());
+    Ok(())
 }
 
 /// The sum of the lengths of these files.

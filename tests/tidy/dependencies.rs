@@ -14,6 +14,7 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "bytes",
             "crc32c",
+            "crc32fast",
             "kvd-core",
             "kvd-syncshim",
             "rand",
@@ -21,6 +22,7 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
             "sha1",
             "sled",
             "thiserror",
+            "tracing",
         ],
     ),
     ("server/storage/syncshim", &[]),

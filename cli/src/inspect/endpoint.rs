@@ -1,5 +1,6 @@
 //! `endpoint`: asks members one by one. If a member does not answer, reports it and prints the others.
 
+mod damage;
 mod print;
 mod progress;
 
@@ -49,6 +50,15 @@ enum EndpointCommand {
         #[arg(hide = true)]
         ignored: Vec<OsString>,
     },
+    /// List the values that members cannot read
+    ///
+    /// A member repairs a damaged value by itself if another one has a copy. If all have answered that they have none,
+    /// the value is lost. Exits with 1 if it lists any.
+    Damage {
+        /// Declare the damaged values lost, although a member that does not respond may have a copy
+        #[arg(long)]
+        give_up: bool,
+    },
     /// Print a hash of each member's key history, to compare them
     Hashkv {
         /// Hash up to this revision; 0 means the latest
@@ -76,6 +86,9 @@ impl Run for Endpoint {
         let cluster = self.cluster || (is_set && global.called.is_etcds());
         let endpoints = global.endpoints(&client, cluster).await?;
         match self.command {
+            EndpointCommand::Damage { give_up } => {
+                damage::list(global, &client, endpoints, give_up).await
+            }
             EndpointCommand::Health { .. } => health(global, &client, endpoints).await,
             EndpointCommand::Status { .. } => Ok(status(global, &client, endpoints).await),
             EndpointCommand::Hashkv { rev, .. } => Ok(hash(global, &client, endpoints, rev).await),

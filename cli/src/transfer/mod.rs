@@ -4,6 +4,7 @@ mod hashkv;
 pub(crate) mod migrate;
 mod mirror;
 mod patience;
+mod salvage;
 mod snapshot;
 
 use crate::command::{Entry, Family};
@@ -12,6 +13,7 @@ pub(crate) const FAMILY: Family = Family {
     subject: "backup and migration",
     commands: &[
         Entry::new::<snapshot::Snapshot>("snapshot"),
+        Entry::new::<salvage::Salvage>("salvage"),
         Entry::new::<hashkv::Hashkv>("hashkv"),
         Entry::new::<mirror::MakeMirror>("make-mirror"),
         Entry::new::<migrate::Migrate>("migrate"),

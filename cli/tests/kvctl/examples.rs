@@ -47,6 +47,10 @@ const PREPARATIONS: &[(&str, &str)] = &[
     ("cluster", "printf '#!/bin/sh\\necho $@' > ssh; chmod +x ssh; PATH=.:$PATH"),
     ("elect", "printf '#!/bin/sh\\nuname -n; exec sleep 1000' > scheduler; chmod +x scheduler"),
     (
+        "salvage",
+        "kvctl snapshot save s.db; for m in m1 m2 m3; do kvctl snapshot restore s.db --data-dir $m; done",
+    ),
+    (
         "migrate",
         "mkdir -p default.etcd/member/snap; kvctl snapshot save default.etcd/member/snap/db",
     ),

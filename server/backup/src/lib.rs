@@ -5,6 +5,7 @@
 //!   writer       the leader's schedule: snapshots, and the journal of all log entries between them
 //!   recovery     replays the files that the plan names, and compares the result with the recorded hashes
 //!   restore      writes the data directory of a new member from the result, or from any snapshot file
+//!   salvage      puts a state together from the directories of stopped members, also broken ones
 //!   repository   encrypted and resumable transfers of files, over a `store/`
 //! ```
 //!
@@ -17,6 +18,7 @@ mod plan;
 mod recovery;
 mod repository;
 mod restore;
+mod salvage;
 mod seal;
 mod store;
 mod writer;
@@ -25,6 +27,7 @@ pub use self::plan::{Moment, Span, StateId};
 pub use self::recovery::{Recovered, Request, Verified};
 pub use self::repository::Repository;
 pub use self::restore::{Restore, Restored, begin_log, restore, restore_from, write_first_state};
+pub use self::salvage::{Holding, Missing, Salvage};
 pub use self::seal::Key;
 pub use self::store::{Chunks, Location, Object, Store, Timeout, Wanted};
 pub use self::writer::{Content, Health, Member, Schedule, Step, write};

@@ -39,6 +39,7 @@ pub(crate) fn check_alarms(tables: &Tables, command: &Command) -> Result<(), Rej
         | Command::ReserveSeat(_)
         | Command::Auth(_)
         | Command::Quota(_)
+        | Command::DeclareLost(_)
         | Command::Dictionary(_) => false,
     };
     if stopped_by_corruption && tables.is_raised(AlarmKind::Corrupt) {

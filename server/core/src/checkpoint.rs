@@ -65,6 +65,8 @@ pub enum Table {
     ValueFile = 14,
     /// Further databases with blocks: their lengths, checksums and dead records. Only the store sees these rows.
     Shard = 15,
+    /// Values that were declared lost: change to the stub of its record.
+    Lost = 16,
 }
 
 impl Table {
@@ -86,6 +88,7 @@ impl Table {
             Self::Retired,
             Self::ValueFile,
             Self::Shard,
+            Self::Lost,
         ];
         all.into_iter().find(|table| *table as u8 == number)
     }
@@ -153,6 +156,17 @@ impl StoreError {
     }
 }
 
+impl From<Fatal> for StoreError {
+    /// For a state that cannot be opened.
+    fn from(error: Fatal) -> Self {
+        match error {
+            Fatal::Device(reason) => Self::Failed(reason),
+            Fatal::Store(reason) => Self::Corrupt(reason),
+            broken => Self::Corrupt(broken.to_string()),
+        }
+    }
+}
+
 /// Durable storage for one member's checkpoints. Calls block; one writer, many readers.
 pub trait CheckpointStore: Send + Sync {
     /// The last committed meta; `None` in a new store.
@@ -194,7 +208,12 @@ pub trait CheckpointStore: Send + Sync {
     /// Recently written data will hardly be read again, so the operating system need not keep it in memory.
     fn expect_no_reads(&self);
 
-    /// Whether a read has found damage, so that a start must verify all values.
+    /// The blocks in which the store's own work has found damage since the last call.
+    fn take_damaged(&self) -> Vec<BlockId> {
+        Vec::new()
+    }
+
+    /// Whether damage could not be repaired block by block, so that the next start must verify all values.
     fn is_suspect(&self) -> bool {
         false
     }

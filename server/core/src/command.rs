@@ -16,7 +16,7 @@ pub use self::auth::{AuthChange, Permission, PermissionKind};
 pub use self::compressed::{Compressed, DictionaryChange};
 pub use self::query::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
 pub use self::quota::{Limits, QuotaChange, Scope, UNLIMITED};
-use crate::ids::{Incarnation, Index, LeaseId, LogId, MemberId, RequestId};
+use crate::ids::{ChangeId, Incarnation, Index, LeaseId, LogId, MemberId, RequestId};
 use crate::range::KeyRange;
 
 /// One committed entry of the Raft log.
@@ -128,6 +128,8 @@ pub enum Command {
     Quota(QuotaChange),
     /// Adds or removes dictionaries for compression.
     Dictionary(DictionaryChange),
+    /// Declares that no copy of these values is left: each change with the bytes of its stub.
+    DeclareLost(Vec<(ChangeId, Bytes)>),
 }
 
 /// Writes one key.
@@ -370,6 +372,7 @@ impl Command {
             | Self::ReserveSeat(_)
             | Self::Auth(_)
             | Self::Quota(_)
+            | Self::DeclareLost(_)
             | Self::Dictionary(DictionaryChange::Remove(_)) => false,
         }
     }

@@ -122,6 +122,6 @@ pub(crate) fn unless_stopped<T>(read: Result<T, ReadError>) -> Result<Option<T>,
     match read {
         Ok(read) => Ok(Some(read)),
         Err(ReadError::Miss) => Ok(None),
-        Err(ReadError::Fatal(fatal)) => Err(fatal),
+        Err(error) => Err(error.into_fatal()),
     }
 }

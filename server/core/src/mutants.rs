@@ -163,8 +163,14 @@ mutants! {
     ValueFileDeletedEarly = "value-file-deleted-early",
     /// A merged file keeps the blocks that were freed while it was written: after a restart, deleted keys return.
     MergeRevivesBlocks = "merge-revives-blocks",
-    /// A read that finds damage leaves no note: the member starts with that state again and again, and never repairs it.
-    DamageForgotten = "damage-forgotten",
+    /// A damaged value is replaced by another member's copy without a look at its hash.
+    WrongCopyTaken = "wrong-copy-taken",
+    /// A value is declared lost although a member has not answered, and may have the last copy.
+    LostWithoutAsking = "lost-without-asking",
+    /// A hole in the log is filled with the entry that another member has at that index, whatever its term.
+    WrongEntryTaken = "wrong-entry-taken",
+    /// A log whose last frame is damaged goes on without that frame, which may have been acknowledged.
+    DoubtfulEndKept = "doubtful-end-kept",
     /// A removed dictionary is not stored, although blocks still need it: the member cannot open its state.
     RetiredDictionaryLost = "retired-dictionary-lost",
 

@@ -238,6 +238,9 @@ pub enum Rejection {
     /// changed, and the member proposes the plain value.
     #[error("a value cannot be decompressed")]
     NotDecompressed,
+    /// The request needs a value of which no copy is left. Nothing was changed.
+    #[error(transparent)]
+    Lost(Box<Lost>),
     /// The CORRUPT alarm is raised.
     #[error("corrupt cluster")]
     Corrupt,
@@ -291,6 +294,16 @@ pub enum Rejection {
     Auth(#[from] AuthError),
 }
 
+/// Names a value of which no copy is left.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Error)]
+#[error("the value of key \"{}\" at revision {revision} is lost", key.escape_ascii())]
+pub struct Lost {
+    /// Its key.
+    pub key: bytes::Bytes,
+    /// The revision that wrote it.
+    pub revision: Revision,
+}
+
 /// This member's state or disk can no longer be trusted: the process must stop.
 #[derive(Debug, Error)]
 pub enum Fatal {
@@ -321,16 +334,25 @@ pub enum ReadError {
     /// answer any more. Both: the read has reached the limit of its [`Meter`](crate::meter::Meter).
     #[error("a block is not in memory")]
     Miss,
+    /// This member's copy of the block that begins with this change is damaged. The read has changed nothing, and may
+    /// succeed once the block is [repaired](crate::view::Hole).
+    #[error("the stored block at revision {} is damaged", .0.main)]
+    Damaged(crate::ids::ChangeId),
+    /// No member has a copy.
+    #[error(transparent)]
+    Lost(Box<Lost>),
     /// This member must stop.
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
 
 impl ReadError {
-    /// For reads that may use the disk, which never miss without a meter while a caller waits for them.
+    /// For a reader that cannot go on without the data, nor wait for a repair. Reads that may use the disk never miss
+    /// without a meter while a caller waits for them.
     pub fn into_fatal(self) -> Fatal {
         match self {
             Self::Fatal(fatal) => fatal,
+            Self::Damaged(_) | Self::Lost(_) => Fatal::Store(self.to_string()),
             Self::Miss => Fatal::Invariant("a read that may use the disk missed a block".into()),
         }
     }

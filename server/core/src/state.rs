@@ -11,6 +11,7 @@ mod leases;
 mod open;
 mod quick;
 mod quotas;
+mod rehearsal;
 mod requests;
 
 use std::sync::{Arc, Weak};
@@ -29,11 +30,11 @@ use crate::limits::{COMPACT_BLOCKS_MAX, LEASE_BYTES};
 use crate::meter::Cost;
 use crate::mvcc::Shared;
 use crate::mvcc::compact::{self, Sweep};
-use crate::outcome::{Applied, Fatal, Response};
+use crate::outcome::{Applied, Fatal, ReadError, Response};
 use crate::sessions::SharedSessions;
 use crate::snapshot::Capture;
 use crate::tables::{Rows, Tables};
-use crate::view::{Converted, Mark, Sparse, StateHash, View, ViewParts};
+use crate::view::{Converted, Hole, Mark, Record, Sparse, StateHash, View, ViewParts};
 
 pub use crate::mvcc::compact::CompactProgress;
 
@@ -102,18 +103,24 @@ impl State {
 
     /// Applies one committed entry, in memory, with its whole answer or without one. See [`State::apply_within`].
     pub fn apply(&mut self, entry: &Entry, want_response: bool) -> Result<Applied, Fatal> {
-        self.apply_within(entry, want_response.then_some(Cost::ANY))
+        self.apply_within(entry, want_response.then_some(Cost::ANY)).map_err(ReadError::into_fatal)
     }
 
     /// Applies one committed entry, in memory. `answer` limits what building the answer may cost; beyond it, the outcome
     /// is [`AnswerNotKept`](crate::outcome::Rejection::AnswerNotKept). With `None`, no client waits here, and a success
     /// can have an empty response. Whether the entry succeeds, and all that it changes, never depends on `answer`.
     ///
-    /// After an error the state must not be used any more.
-    pub fn apply_within(&mut self, entry: &Entry, answer: Option<Cost>) -> Result<Applied, Fatal> {
+    /// After [`ReadError::Damaged`] nothing has changed, and the entry may be applied again. After any other error the
+    /// state must not be used any more.
+    pub fn apply_within(
+        &mut self,
+        entry: &Entry,
+        answer: Option<Cost>,
+    ) -> Result<Applied, ReadError> {
         if entry.log_id.index <= self.applied.index {
             let (at, applied) = (entry.log_id, self.applied);
-            return Err(Fatal::Invariant(format!("entry {at} was applied before: at {applied}")));
+            let reason = format!("entry {at} was applied before: at {applied}");
+            return Err(Fatal::Invariant(reason).into());
         }
         if let Some(membership) = &entry.membership {
             self.set_membership(entry.log_id, membership);
@@ -124,6 +131,7 @@ impl State {
                 .map_err(|error| Fatal::Entry { at: entry.log_id, reason: error.to_string() })?;
             let work_max = proposal.work_max.unwrap_or(u64::MAX);
             let wanted = Wanted { work_max, asked: answer, kept: None, writer: None };
+            self.rehearse(&proposal, wanted)?;
             let decompressed = decompress_puts(&mut proposal.command, &self.tables.dictionaries);
             applied = match (decompressed, proposal.request_id) {
                 (Err(rejection), _) => self.result_of(entry.log_id, rejection.into()),
@@ -227,7 +235,7 @@ impl State {
         let leases = keys.leases.iter();
         let leases =
             leases.map(|(id, lease)| (Table::Lease, lease_row(id), encode_lease(lease.terms)));
-        rows.extend(leases);
+        rows.extend(leases.chain(keys.lost.rows()));
         rows.extend(self.sessions.lock().rows());
         rows
     }
@@ -269,7 +277,18 @@ impl State {
 
     /// Packs sparse blocks again. The next checkpoint writes the new blocks and frees the old ones.
     pub fn merge(&mut self, sparse: Sparse) -> Result<(), Fatal> {
-        let moved = self.shared.history.merge(sparse)?;
+        self.relocate(self.shared.history.merge(sparse)?)
+    }
+
+    /// Replaces a damaged block by its records, which must all be there. The next checkpoint writes the new block and
+    /// frees the old one.
+    pub fn fill(&mut self, hole: Hole) -> Result<(), Fatal> {
+        let Hole { block, records, .. } = hole;
+        self.relocate(self.shared.history.refill(&block, records)?)
+    }
+
+    /// Tells the index of the new places of records in their blocks.
+    fn relocate(&self, moved: Vec<(Record, u8)>) -> Result<(), Fatal> {
         let mut keys = self.shared.write();
         for (record, place) in moved {
             let key = record.key_value().map_err(|error| Fatal::Store(error.to_string()))?.key;

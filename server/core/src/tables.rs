@@ -231,6 +231,7 @@ impl Tables {
             | Table::Session
             | Table::Answer
             | Table::Retired
+            | Table::Lost
             | Table::ValueFile
             | Table::Shard => {}
         }

@@ -4,8 +4,10 @@
 //! Leases and sessions are not part of the snapshot: copying a million leases for each View would stop everything, so
 //! they are read as they are now.
 
+mod damage;
 mod foresee;
 mod pieces;
+mod sources;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -21,16 +23,19 @@ use crate::ids::{ChangeId, Index, LeaseId, LogId, MemberId, Revision};
 use crate::lease::table::{Lease, LeaseInfo, LeaseTerms};
 use crate::limits::ANSWER_OP_BYTES;
 use crate::meter::Meter;
+use crate::mvcc::block::Stored;
 use crate::mvcc::encoded::Encoded;
 use crate::mvcc::range::Count;
-use crate::mvcc::read::Reader;
+use crate::mvcc::read::{Reader, Step};
 use crate::mvcc::{Shared, hash, txn};
-use crate::outcome::{Fatal, RangeAnswer, Rejection, TxnAnswer};
+use crate::outcome::{Fatal, Lost, RangeAnswer, Rejection, TxnAnswer};
 use crate::quota::Quotas;
 use crate::sessions::{RequestCounts, SharedSessions};
 use crate::tables::{Members, Tables, row_hash};
 
+pub use self::damage::{Hole, PeerCopy};
 pub use self::pieces::{EncodedKvs, EncodedRange, KvPieces};
+pub use self::sources::Sources;
 pub use crate::mvcc::hash::{KvHash, record_key};
 pub use crate::mvcc::history::{Access, BlockUse, Converted, Run, Scrubbed, Sparse};
 pub use crate::mvcc::record::Record;
@@ -192,14 +197,34 @@ impl View {
         access: Access,
         visit: &mut dyn FnMut(Event) -> ControlFlow<()>,
     ) -> Result<Result<(), Rejection>, ReadError> {
+        self.scan_with_losses(from, to, access, &mut |event| {
+            event.map(&mut *visit).map_err(ReadError::Lost)
+        })
+    }
+
+    /// The same for a visitor that decides what a put with a lost value means to it.
+    pub fn scan_with_losses(
+        &self,
+        from: Revision,
+        to: Revision,
+        access: Access,
+        visit: &mut dyn FnMut(Result<Event, Box<Lost>>) -> Step,
+    ) -> Result<Result<(), Rejection>, ReadError> {
         if Some(from) < self.compacted() {
             return Ok(Err(Rejection::Compacted));
         }
         let start = ChangeId { main: from, sub: 0 };
         let to = to.min(self.revision());
-        self.parts.shared.history.scan(start, to, access, &mut |record| {
-            Ok(self.event(record)?.map_or(ControlFlow::Continue(()), &mut *visit))
-        })?;
+        self.parts.shared.history.scan(
+            start,
+            to,
+            access,
+            &mut |record| match self.event(record)? {
+                Some(_) if self.is_lost(record) => visit(Err(record.lost())),
+                Some(event) => visit(Ok(event)),
+                None => Ok(ControlFlow::Continue(())),
+            },
+        )?;
         Ok(Ok(()))
     }
 
@@ -230,7 +255,22 @@ impl View {
         blocks: usize,
         compressor: Option<&Compressor>,
     ) -> Result<Scrubbed, ReadError> {
-        self.parts.shared.history.scrub(from, blocks, compressor, self.dictionaries())
+        let is_plain = |block: &Stored| matches!(block, Stored::Plain(_));
+        self.parts.shared.history.scrub(from, blocks, compressor, self.dictionaries(), &is_plain)
+    }
+
+    /// The same, but it makes copies of the blocks that need a removed dictionary. `None` if there are no such blocks.
+    pub fn recompress(
+        &self,
+        from: ChangeId,
+        blocks: usize,
+        compressor: &Compressor,
+    ) -> Result<Option<Scrubbed>, ReadError> {
+        let (history, dictionaries) = (&self.parts.shared.history, self.dictionaries());
+        let is_removed = |id| dictionaries.get(id).is_none();
+        let needs_one = |block: &Stored| matches!(block, Stored::Compressed(block) if block.dictionary().is_some_and(is_removed));
+        let scrub = || history.scrub(from, blocks, Some(compressor), dictionaries, &needs_one);
+        history.used_dictionaries().into_iter().any(is_removed).then(scrub).transpose()
     }
 
     /// The next records from a change on that a finished compaction would have left, and where to continue. Begin with
@@ -248,6 +288,9 @@ impl View {
                     false
                 })
         });
+        if let Some(lost) = run.records.iter().find(|record| self.is_lost(record)) {
+            return Err(ReadError::Lost(lost.lost()));
+        }
         error.map_or(Ok(run), |fatal| Err(fatal.into()))
     }
 
@@ -264,15 +307,13 @@ impl View {
         Ok(is_newest && (!record.tombstone || record.change.main == compacted))
     }
 
-    /// The key before the event: its state one revision earlier, or `None` if it didn't exist then or that revision has
-    /// been compacted.
+    /// The key before the event: its state one revision earlier, or `None` if it didn't exist then, or if that revision is
+    /// compacted or its value lost.
     pub fn previous(&self, event: &Event, access: Access) -> Result<Option<KeyValue>, ReadError> {
-        match event.prev.filter(|_| self.has_before(event.change)) {
-            Some(prev) => {
-                let record = self.parts.shared.history.get(prev, access)?;
-                Ok(Some(key_value(&record)?))
-            }
-            None => Ok(None),
+        let prev = event.prev.filter(|_| self.has_before(event.change));
+        match prev.map(|prev| self.reader(access).value_of(prev)).transpose() {
+            Err(ReadError::Lost(_)) => Ok(None),
+            read => read,
         }
     }
 
@@ -291,6 +332,9 @@ impl View {
 
     /// The oldest format of a data directory that can hold this state.
     pub fn format(&self) -> Format {
+        if self.lost_count() > 0 {
+            return Format::of_rows(Table::Lost);
+        }
         if !self.dictionaries().is_empty() || self.parts.shared.history.saved_bytes() > 0 {
             return Format::of_rows(Table::Dictionary);
         }

@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "The state of {{ $labels.member }} differs from the majority's"
           description: The member rebuilds its state by itself. Check its memory and CPU for hardware faults.
+      - alert: KvdValuesUnreadable
+        expr: kvd_damage_lost_values + kvd_damage_blocks > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has values that are damaged or lost"
+          description: Start the members that are down. `kvctl endpoint damage` names the keys; put or delete lost ones, then compact.
       - alert: KvdMemberLags
         expr: kvd_member_lag_entries > 10000
         for: 10m

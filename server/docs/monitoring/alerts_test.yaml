@@ -92,6 +92,16 @@ tests:
         exp_samples: [{labels: '{alertname="KvdStateDiffers"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'kvd_damage_lost_values{instance="a"}', values: '1+0x10'}
+      - {series: 'kvd_damage_blocks{instance="a"}', values: '0+0x10'}
+      - {series: 'kvd_damage_lost_values{instance="b"}', values: '0+0x10'}
+      - {series: 'kvd_damage_blocks{instance="b"}', values: '0+0x10'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="KvdValuesUnreadable", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KvdValuesUnreadable"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'kvd_member_lag_entries{instance="a",member="b"}', values: '20000+0x30'}
       - {series: 'kvd_member_lag_entries{instance="a",member="c"}', values: '3+0x30'}
     promql_expr_test:

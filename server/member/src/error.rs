@@ -53,6 +53,9 @@ pub enum Unavailable {
     /// This member's state differs from the majority's. Serving it would spread wrong data.
     #[error("the state of this member differs from the majority's")]
     Diverged,
+    /// A value is damaged on this member, and no member that responds has a copy.
+    #[error("a stored value is damaged, and no member that responds has a copy")]
+    Damaged,
     /// This member cannot do its job, but the other members can. The request was not proposed.
     #[error(transparent)]
     Sick(Sickness),

@@ -25,6 +25,7 @@ pub mod budget;
 mod caller;
 mod cluster;
 pub mod config;
+mod damage;
 pub mod error;
 pub mod fair;
 pub mod fatal;

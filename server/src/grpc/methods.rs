@@ -204,6 +204,7 @@ pub(super) const METHODS: &[Method] = &[
     method(MEMBERS, "MemberAddFor", UNARY, Right::Root, &[]),
     method(MEMBERS, "Steps", UNARY, Right::User, &[OnLearners]),
     method(MEMBERS, "RevisionAt", UNARY, Right::User, &[OnLearners]),
+    method(MEMBERS, "Damage", UNARY, Right::Root, &[OnLearners, OnSick]),
     method(QUOTAS, "QuotaSet", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaRemove", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaList", UNARY, Right::Root, &[Lists, Unbilled]),
@@ -236,6 +237,6 @@ mod tests {
         );
         assert_eq!(method_of("/a.B/C"), Err(Unknown::Service("a.B")));
         assert_eq!(method_of("/"), Err(Unknown::Service("")));
-        assert_eq!(METHODS.len(), 66);
+        assert_eq!(METHODS.len(), 67);
     }
 }

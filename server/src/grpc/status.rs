@@ -152,6 +152,7 @@ fn rejection(rejection: &Rejection) -> (Code, Cow<'static, str>) {
             return (FailedPrecondition, Cow::Owned(text));
         }
         Rejection::NotDecompressed => (Code::Unavailable, "kvd: a value cannot be decompressed"),
+        Rejection::Lost(lost) => return (DataLoss, Cow::Owned(format!("kvd: {lost}"))),
         Rejection::Corrupt => (DataLoss, "etcdserver: corrupt cluster"),
         Rejection::RequestTooLarge => (InvalidArgument, "etcdserver: request is too large"),
         Rejection::MemberNotFound => (NotFound, "etcdserver: member not found"),
@@ -277,6 +278,10 @@ fn unavailability(unavailable: Unavailable) -> (Code, Cow<'static, str>) {
             Code::Aborted,
             "kvd: the snapshot was read slower than 4 MiB a second, and compaction must free space on this member",
         ),
+        Unavailable::Damaged => (
+            Code::Unavailable,
+            "kvd: a stored value is damaged, and no member that responds has a copy: see `kvctl endpoint damage`",
+        ),
         Unavailable::BackupStalled => (
             Code::Aborted,
             "kvd: the snapshot was not read for a minute, and other clients wait for theirs",
@@ -308,7 +313,7 @@ mod tests {
             MemberNotFound, MemberExists, PeerUrlsExist, BadMemberUrls, TooManyLearners, NotLearner, LearnerNotReady,
             NotEnoughStarted, RequestOutsideWindow, SessionUnknown, AnswerNotKept { revision: Revision(7) },
             AnswerTooLarge, TooMuchWork, QuotaFull(QuotaId(0)), QuotaNotFound, TooManyQuotas,
-            NotDecompressed, Auth(AuthError::UserEmpty),
+            NotDecompressed, Auth(AuthError::UserEmpty), Lost(Box::default()),
         );
         let auth = every!(AuthError:
             UserExists, UserNotFound, RoleEmpty, RoleExists, RoleNotFound, RoleNotGranted, PermissionNotGranted,
@@ -323,7 +328,7 @@ mod tests {
         let every = every!(Unavailable:
             NoLeader, LeaderChanged, Timeout, TimeoutLeaderFail, TimeoutConnectionLost, TimeoutApplied,
             DeadlineExceeded, TooManyRequests, Stopped, Diverged, Unhealthy, TooManyBackups, BackupTooSlow, BackupStalled, NoSpace, Learner,
-            Moved, Sick(Sickness::DiskStalled), NoStateYet,
+            Moved, Sick(Sickness::DiskStalled), NoStateYet, Damaged,
         );
         every.into_iter()
     }

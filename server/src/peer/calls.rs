@@ -162,6 +162,26 @@ impl Peer for PeerService {
         self.node.state_hashes().map(Response::new)
     }
 
+    async fn fetch_records(
+        &self,
+        request: Request<peer::FetchRecordsRequest>,
+    ) -> Result<Response<peer::FetchRecordsReply>, Status> {
+        let sent = self.node.traffic(self.node.check(request.metadata())?.member_id).sent;
+        let reply = self.node.fetch_records(request.into_inner()).await?;
+        sent.inc_by(reply.encoded_len() as u64);
+        Ok(Response::new(reply))
+    }
+
+    async fn fetch_entries(
+        &self,
+        request: Request<peer::FetchEntriesRequest>,
+    ) -> Result<Response<peer::FetchEntriesReply>, Status> {
+        let sent = self.node.traffic(self.node.check(request.metadata())?.member_id).sent;
+        let reply = self.node.fetch_entries(request.into_inner()).await?;
+        sent.inc_by(reply.encoded_len() as u64);
+        Ok(Response::new(reply))
+    }
+
     async fn exchange(
         &self,
         request: Request<peer::Report>,

@@ -101,6 +101,9 @@ fn set_node(figures: &Figures, status: &Status) {
     figures.purged.set(signed(status.purged.0));
     figures.checkpoint.set(signed(status.checkpoint.0));
     figures.compaction_blocked_seconds.set(signed(status.compaction_waited.as_secs()));
+    figures.damaged_blocks.set(signed(status.damaged_blocks));
+    figures.set_repaired_blocks(status.repaired_blocks);
+    figures.lost_values.set(signed(status.lost_values));
     figures.request_sessions.set(signed(status.requests.sessions as u64));
     figures.request_answers.set(signed(status.requests.answers as u64));
     figures.db_in_use_bytes.set(signed(status.db_size_in_use));

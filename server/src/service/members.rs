@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::response::Response;
 use kvd_core::ids::MemberId;
+use kvd_core::outcome::Lost;
 use kvd_member::node::Node;
 use kvd_proto::etcdserverpb::MemberAddRequest;
 use kvd_proto::members as pb;
@@ -46,6 +47,13 @@ impl MembersService {
             "RevisionAt" => {
                 let pb::RevisionAtRequest { time } = request.decode()?;
                 request.respond(self.times.at(time))
+            }
+            "Damage" => {
+                let pb::DamageRequest { give_up } = request.decode()?;
+                let found = self.node.maintenance().damage(give_up).await;
+                let named = |it: Lost| pb::KeyRevision { key: it.key, revision: it.revision.0 };
+                let [damaged, lost] = found.map(|all| all.into_iter().map(named).collect());
+                request.respond(pb::DamageReply { damaged, lost })
             }
             _ => Err(request.unknown()),
         }

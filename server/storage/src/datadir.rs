@@ -25,6 +25,7 @@ mod files;
 mod log_folder;
 mod markers;
 mod snap;
+mod stopped;
 mod texts;
 
 use std::io;
@@ -46,6 +47,7 @@ use self::log_folder::LogFolder;
 pub use self::markers::{
     ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers, Repair,
 };
+pub use self::stopped::{Stopped, open_copy};
 use self::texts::{Flaw, current_text, format_text, parse_current, parse_format};
 use crate::fs::{Disk, is_full};
 
@@ -147,9 +149,8 @@ impl DataDir {
             let parsed = self.read(path)?.map(|text| parse_format(&text));
             parsed.transpose().map_err(|flaw| self.flaw(flaw))
         };
-        let (first, Ok(Some((identity, format)))) = (read(FORMAT), read(FORMAT_COPY)) else {
-            return read(FORMAT);
-        };
+        let first = read(FORMAT);
+        let Ok(Some((identity, format))) = read(FORMAT_COPY) else { return first };
         match first {
             Ok(Some(older)) if older.0 == identity && older.1 < format => {}
             Ok(None) | Err(DataDirError::Corrupt { .. }) => {}
@@ -157,6 +158,24 @@ impl DataDir {
         }
         unless_full(self.replace(FORMAT, &format_text(&identity, format)))?;
         Ok(Some((identity, format)))
+    }
+
+    /// Writes CURRENT, FORMAT and its copy again if they were deleted under the running member. Returns their names.
+    pub fn restore_deleted(&self) -> Result<Vec<&'static str>, DataDirError> {
+        let format = self.identity.map(|identity| format_text(&identity, self.format));
+        let current = self.known.live.map(current_text);
+        let (names, mut restored) = (self.names()?, Vec::new());
+        // An operator who deletes the whole directory means it.
+        let is_used = self.state().is_some_and(|state| state.exists());
+        for (path, text) in [(CURRENT, &current), (FORMAT, &format), (FORMAT_COPY, &format)] {
+            if let Some(text) = text.as_ref().filter(|_| is_used)
+                && !names.iter().any(|name| Path::new(path).ends_with(name))
+            {
+                unless_full(self.replace(path, text))?;
+                restored.push(path);
+            }
+        }
+        Ok(restored)
     }
 
     /// Writes the copy of FORMAT, unless it is right.

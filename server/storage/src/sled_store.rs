@@ -16,6 +16,7 @@ mod commit;
 mod dead_ranges;
 mod device;
 mod finder;
+mod flips;
 mod garbage;
 mod items;
 mod keys;
@@ -86,6 +87,8 @@ pub struct SledStore {
     is_compacted: AtomicBool,
     /// Whether records above the last meta may exist, because a commit ran out of room.
     unfinished: AtomicBool,
+    /// Whether another program has deleted its file.
+    is_deleted: AtomicBool,
     /// Set by the first error of the device: from then on, earlier syncs are no longer certain.
     failed: AtomicBool,
 }

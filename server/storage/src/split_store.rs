@@ -16,7 +16,7 @@ mod filling;
 mod merge;
 mod outlines;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,7 +36,7 @@ pub use self::filling::Filling;
 pub use self::merge::Effort;
 use crate::fs::{Disk, OpenMode};
 
-/// An empty file that says that a read has found damage.
+/// An empty file that says that damage could not be repaired block by block.
 pub(crate) const SUSPECT: &str = "SUSPECT";
 
 /// See the module.
@@ -52,6 +52,8 @@ pub struct SplitStore {
     writes_files: AtomicBool,
     converts: AtomicBool,
     is_suspect: AtomicBool,
+    /// Blocks that a merge could not copy.
+    damaged: Mutex<Vec<BlockId>>,
 }
 
 impl SplitStore {
@@ -76,6 +78,7 @@ impl SplitStore {
             inner,
             disk,
             writer: Mutex::new(()),
+            damaged: Mutex::default(),
             writes_files: AtomicBool::new(false),
             converts: AtomicBool::new(false),
             is_suspect: AtomicBool::new(names.iter().any(|name| name == SUSPECT)),
@@ -101,6 +104,16 @@ impl SplitStore {
     /// Whether a block is in a file.
     pub fn has_in_file(&self, id: BlockId) -> bool {
         self.catalog().locate(id).is_some()
+    }
+
+    /// Has the next merges copy the files that were deleted, which stay readable only as long as they are open. Returns
+    /// whether there are any.
+    pub fn note_deleted_files(&self) -> Result<bool, StoreError> {
+        // In this order, because a file exists before a row names it.
+        let named = Vec::from_iter(self.catalog().files.values().map(|it| Arc::clone(&it.file)));
+        let present = BTreeSet::from_iter(file::numbers(&*self.disk)?);
+        let deleted = named.iter().filter(|file| !present.contains(&file.number));
+        Ok(deleted.inspect(|file| file.note_damage()).count() > 0)
     }
 
     /// Writes the large blocks of a checkpoint, unless an earlier release may still have to read the directory.
@@ -224,6 +237,10 @@ impl CheckpointStore for SplitStore {
 
     fn expect_no_reads(&self) {
         self.inner.expect_no_reads();
+    }
+
+    fn take_damaged(&self) -> Vec<BlockId> {
+        std::mem::take(&mut self.damaged.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn is_suspect(&self) -> bool {

@@ -46,7 +46,7 @@ pub enum Fault {
     DataMove,
     /// A member's log is moved to a folder of its own, and moved back.
     LogMove,
-    /// A bit flips in each segment of a member's log, which the member must repair.
+    /// A bit flips in each segment of the logs of a quorum, which its members must repair.
     LogDamage,
     /// A member's peer port accepts calls, and answers none.
     Swallow,

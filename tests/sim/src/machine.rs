@@ -334,6 +334,12 @@ impl Machine {
         self.state().repairs
     }
 
+    /// How often its process has started.
+    #[must_use]
+    pub fn lives(&self) -> u64 {
+        self.state().lives
+    }
+
     /// How often in a row its state was rebuilt.
     #[must_use]
     pub fn rebuilds(&self) -> u32 {

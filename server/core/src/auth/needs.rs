@@ -45,6 +45,7 @@ pub fn of_command(command: &Command, keys_of: KeysOf<'_>) -> Vec<Need> {
         | Command::Alarm(_)
         | Command::Auth(_)
         | Command::Quota(_)
+        | Command::DeclareLost(_)
         | Command::Dictionary(_)
         | Command::Downgrade(_)
         | Command::LeaseExpire(_)

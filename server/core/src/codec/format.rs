@@ -17,6 +17,9 @@ const SECOND_COMMANDS: u8 = 15;
 /// The highest number of a command in the third format.
 const THIRD_COMMANDS: u8 = 16;
 
+/// The highest number of a command in the fourth format.
+const FOURTH_COMMANDS: u8 = 17;
+
 /// The version of a block with a compressed value.
 pub(crate) const COMPRESSED_BLOCK: u8 = 2;
 
@@ -31,16 +34,13 @@ pub enum Format {
     Third = 3,
     /// Adds compressed values, their dictionaries, and files of large values.
     Fourth = 4,
-    /// Adds shards of blocks. It has no new kind of entry.
+    /// Adds shards of blocks, and values that were declared lost.
     Fifth = 5,
 }
 
 impl Format {
     /// The newest format that this program reads.
     pub const NEWEST: Self = Self::Fifth;
-
-    /// The oldest format that has every kind of entry.
-    pub const OF_ALL_ENTRIES: Self = Self::Fourth;
 
     /// The format with this number.
     #[must_use]
@@ -57,7 +57,8 @@ impl Format {
             (Some(&(VERSION | TRACED)), Some(..=FIRST_COMMANDS)) => Self::First,
             (Some(..COMPRESSED), Some(..=SECOND_COMMANDS)) => Self::Second,
             (Some(..COMPRESSED), Some(..=THIRD_COMMANDS)) => Self::Third,
-            _ => Self::Fourth,
+            (_, None | Some(..=FOURTH_COMMANDS)) => Self::Fourth,
+            _ => Self::Fifth,
         }
     }
 
@@ -82,7 +83,7 @@ impl Format {
             Table::Auth => Self::Second,
             Table::Quota | Table::Writer => Self::Third,
             Table::Dictionary | Table::Retired | Table::ValueFile => Self::Fourth,
-            Table::Shard => Self::Fifth,
+            Table::Shard | Table::Lost => Self::Fifth,
         }
     }
 }
@@ -105,6 +106,7 @@ mod tests {
             (Proposal { password_at: Some(1), ..old() }, Format::Second),
             (Proposal::internal(Command::Auth(AuthChange::Disable)), Format::Second),
             (Proposal::internal(Command::Quota(remove)), Format::Third),
+            (Proposal::internal(Command::DeclareLost(Vec::new())), Format::Fifth),
         ] {
             assert_eq!(Format::of_proposal(&encode_proposal(&proposal)), format, "{proposal:?}");
         }

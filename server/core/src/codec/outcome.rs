@@ -72,6 +72,9 @@ const REJECTIONS: [Rejection; 46] = [
 /// Number of the refusal that contains a revision.
 const ANSWER_NOT_KEPT: u8 = 18;
 
+/// Number of the refusal that names a lost value.
+const LOST: u8 = 46;
+
 /// Number of the refusal that names a quota.
 const QUOTA_FULL: u8 = 42;
 
@@ -89,6 +92,10 @@ pub fn encode_outcome(applied: &Applied) -> Bytes {
             match rejection {
                 Rejection::AnswerNotKept { revision } => out.revision(*revision),
                 Rejection::QuotaFull(id) => out.u64(id.0.into()),
+                Rejection::Lost(lost) => {
+                    out.bytes(&lost.key);
+                    out.revision(lost.revision);
+                }
                 _ => {}
             }
         }
@@ -160,6 +167,7 @@ fn rejection_number(rejection: &Rejection) -> u8 {
         Rejection::QuotaNotFound => 43,
         Rejection::TooManyQuotas => 44,
         Rejection::NotDecompressed => 45,
+        Rejection::Lost(_) => LOST,
     }
 }
 
@@ -167,6 +175,10 @@ fn read_rejection(input: &mut Reader) -> Result<Rejection, DecodeError> {
     let found = input.u8()?;
     if found == ANSWER_NOT_KEPT {
         return Ok(Rejection::AnswerNotKept { revision: input.revision()? });
+    }
+    if found == LOST {
+        let lost = crate::outcome::Lost { key: input.bytes()?, revision: input.revision()? };
+        return Ok(Rejection::Lost(Box::new(lost)));
     }
     if found == QUOTA_FULL {
         let id = u16::try_from(input.u64()?).map_err(|_| DecodeError::Varint)?;

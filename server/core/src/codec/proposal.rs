@@ -127,6 +127,7 @@ pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
         15 => "Auth",
         16 => "Quota",
         17 => "Dictionary",
+        18 => "DeclareLost",
         _ => return None,
     })
 }
@@ -258,6 +259,15 @@ fn write_command(out: &mut Writer, command: &Command) {
             out.u8(17);
             write_dictionary_change(out, change);
         }
+        Command::DeclareLost(stubs) => {
+            out.u8(18);
+            out.u64(stubs.len() as u64);
+            for (change, stub) in stubs {
+                out.u64(change.main.0.cast_unsigned());
+                out.u64(change.sub.into());
+                out.bytes(stub);
+            }
+        }
     }
 }
 
@@ -296,6 +306,7 @@ fn read_command(input: &mut Reader) -> Result<Command, DecodeError> {
         15 => Command::Auth(read_change(input)?),
         16 => Command::Quota(read_quota_change(input)?),
         17 => Command::Dictionary(read_dictionary_change(input)?),
+        18 => Command::DeclareLost(input.list(|it| Ok((it.change()?, it.bytes()?)))?),
         found => return Err(DecodeError::Tag { what: "command", found }),
     })
 }

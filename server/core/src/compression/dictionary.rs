@@ -39,6 +39,11 @@ impl Dictionary {
         self.id
     }
 
+    /// The value of which it is a copy.
+    pub(crate) fn content(&self) -> &[u8] {
+        &self.row[1..]
+    }
+
     pub(crate) fn row_id(&self) -> Bytes {
         Bytes::copy_from_slice(&self.id.0.to_be_bytes())
     }

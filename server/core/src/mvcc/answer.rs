@@ -42,6 +42,27 @@ impl<'a> Op<'a> {
     }
 }
 
+/// Reads, and drops, the values that the operations copy, or those of their answers, as they are before any of them.
+pub(crate) fn read_ahead(
+    reader: &Reader<'_>,
+    ops: &[Op<'_>],
+    of_answers: bool,
+) -> Result<(), ReadError> {
+    for op in ops {
+        let query = match op {
+            _ if of_answers => op.query(),
+            Op::Put(put) if put.ignore_value => {
+                Some(Cow::Owned(RangeQuery::latest(KeyRange::Key(put.key.clone()))))
+            }
+            _ => None,
+        };
+        if let Some(query) = query {
+            drop(reader.range(&query, Count::Visited)?);
+        }
+    }
+    Ok(())
+}
+
 /// The keys for the answers of the operations so far.
 #[derive(Debug, Default)]
 pub(crate) struct Answers(Vec<Selected>);
@@ -57,7 +78,11 @@ impl Answers {
         let at = reader.resolve(query.revision).map_err(|rejection| {
             Fatal::Invariant(format!("a checked range was refused: {rejection}"))
         })?;
-        self.0.push(reader.select(&query, at, Count::Range, Price::DECODED)?);
+        let selected = reader.select(&query, at, Count::Range, Price::DECODED)?;
+        if !selected.keys_only {
+            reader.check_kept(&selected.found)?;
+        }
+        self.0.push(selected);
         Ok(())
     }
 

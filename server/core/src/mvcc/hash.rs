@@ -42,6 +42,8 @@ pub(crate) fn hash_kv(
             if record.tombstone {
                 hash = crc32c::crc32c_append(hash, b"t");
             }
+            let keys = reader.shared.read();
+            let record = keys.lost.get(record.change).unwrap_or(record);
             hash = crc32c::crc32c_append(hash, &record.bytes);
         }
         Ok(ControlFlow::Continue(()))

@@ -14,6 +14,7 @@
 //! This module doesn't know which change is a key's newest: the index does.
 
 mod cache;
+mod damage;
 mod dictionaries;
 mod directory;
 mod durable;
@@ -22,12 +23,13 @@ mod run;
 mod scrub;
 mod several;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::cache::BlockCache;
-use self::dictionaries::{Kept, Known};
+pub(crate) use self::damage::DamagedBlock;
+use self::dictionaries::Kept;
 use self::directory::{Directory, Slot};
 pub use self::merge::{BlockUse, Sparse};
 pub use self::run::Run;
@@ -37,7 +39,6 @@ use super::record::Record;
 use crate::checkpoint::{BlockId, CheckpointStore, StoreError};
 use crate::ids::{ChangeId, Index, Revision};
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX};
-use crate::mutants::{Mutant, active};
 use crate::outcome::{Fatal, ReadError};
 
 /// Where a read may look for data.
@@ -55,6 +56,8 @@ pub(crate) struct History {
     store: Arc<dyn CheckpointStore>,
     parts: RwLock<Parts>,
     cache: Mutex<BlockCache>,
+    /// Blocks that could not be read, until they are replaced or freed.
+    damaged: Mutex<BTreeSet<BlockId>>,
     /// Tells its blocks from those of a state that a snapshot has replaced, which can have the same ids.
     origin: Arc<()>,
 }
@@ -65,6 +68,8 @@ struct Parts {
     open: Vec<Record>,
     open_bytes: usize,
     open_dead: u16,
+    /// The newest change of all sealed blocks.
+    newest: ChangeId,
     directory: Directory,
     /// Sealed blocks that are not yet in a durable checkpoint.
     sealed: BTreeMap<ChangeId, Arc<Block>>,
@@ -91,6 +96,7 @@ impl History {
             open: Vec::new(),
             open_bytes: 0,
             open_dead: 0,
+            newest: ChangeId::default(),
             directory: Directory::default(),
             sealed: BTreeMap::new(),
             sealed_bytes: 0,
@@ -100,7 +106,13 @@ impl History {
             dictionaries: Kept::default(),
         };
         let cache = Mutex::new(BlockCache::new(cache_bytes));
-        Self { store, parts: RwLock::new(parts), cache, origin: Arc::default() }
+        Self {
+            store,
+            parts: RwLock::new(parts),
+            cache,
+            damaged: Mutex::default(),
+            origin: Arc::default(),
+        }
     }
 
     /// Appends a change, later than all before, and returns its position in its block.
@@ -130,22 +142,32 @@ impl History {
 
     /// The record of a change that the index contains and compaction has not removed.
     pub(crate) fn get(&self, change: ChangeId, access: Access) -> Result<Record, ReadError> {
+        let missing = || Fatal::Invariant(format!("change {change} is in no block")).into();
+        self.find(change, access)?.ok_or_else(missing)
+    }
+
+    /// The record of any change, if a block still has it.
+    pub(crate) fn find(
+        &self,
+        change: ChangeId,
+        access: Access,
+    ) -> Result<Option<Record>, ReadError> {
         // If the block is merged between the two steps, the second attempt finds the new one.
         for _ in 0..2 {
             let place = self.parts().find(change);
             let block = match place {
-                RecordLocation::Open(record) => return Ok(record),
+                RecordLocation::Open(record) => return Ok(Some(record)),
                 RecordLocation::Sealed(block) => Some(block),
                 RecordLocation::Stored(id) => self.load(id, access)?,
                 RecordLocation::Nowhere => None,
             };
             let found =
                 block.and_then(|block| Some(block.records()[block.position(change)?].clone()));
-            if let Some(record) = found {
-                return Ok(record);
+            if found.is_some() {
+                return Ok(found);
             }
         }
-        Err(Fatal::Invariant(format!("change {change} is in no block")).into())
+        Ok(None)
     }
 
     /// Visits the records from `from` up to revision `to`, in order. This includes dead records in blocks that still
@@ -226,34 +248,29 @@ impl History {
     }
 
     /// Reads a block from the store; `None` if it was freed.
-    fn read(&self, id: BlockId) -> Result<Option<Arc<Block>>, Fatal> {
+    fn read(&self, id: BlockId) -> Result<Option<Arc<Block>>, ReadError> {
         let known = self.known();
         let block = self.read_stored(&[id])?.pop().flatten();
-        block.map(|block| self.open(&known, &block)).transpose()
+        Ok(block.map(|block| known.open(&block)).transpose()?)
     }
 
-    /// Reads and verifies blocks, given in order, without decompressing them.
-    fn read_stored(&self, ids: &[BlockId]) -> Result<Vec<Option<Stored>>, Fatal> {
+    /// Reads and verifies blocks, given in order, without decompressing them. Notes all that are damaged.
+    fn read_stored(&self, ids: &[BlockId]) -> Result<Vec<Option<Stored>>, ReadError> {
         let read = self.store.some_blocks(ids).map_err(StoreError::into_fatal);
         let decode = |(id, bytes): (&BlockId, Option<_>)| {
             bytes.map(|it| Stored::decode_as(*id, it)).transpose()
         };
-        read.and_then(|read| ids.iter().zip(read).map(decode).collect())
-            .map_err(|error| self.noted(error))
-    }
-
-    /// A block with its plain values.
-    pub(crate) fn open(&self, known: &Known, block: &Stored) -> Result<Arc<Block>, Fatal> {
-        known.open(block).map_err(|error| self.noted(error))
-    }
-
-    /// Tells the store of damage, which the next start would not find by itself.
-    fn noted(&self, error: Fatal) -> Fatal {
-        if matches!(error, Fatal::Store(_)) && !active(Mutant::DamageForgotten) {
-            // Otherwise the next read of the block tries again.
-            let _noted = self.store.set_suspect(true);
+        match (read.and_then(|read| ids.iter().zip(read).map(decode).collect()), ids) {
+            (Err(Fatal::Store(_)), [id]) => {
+                self.damaged().insert(*id);
+                Err(ReadError::Damaged(id.first))
+            }
+            (Err(Fatal::Store(_)), _) => {
+                let each = Vec::from_iter(ids.iter().map(|id| self.read_stored(&[*id])));
+                each.into_iter().map(|read| Ok(read?.pop().flatten())).collect()
+            }
+            (read, _) => Ok(read?),
         }
-        error
     }
 
     fn parts(&self) -> RwLockReadGuard<'_, Parts> {
@@ -303,6 +320,8 @@ impl Parts {
             }
             records => Slot::plain(id, records.len()),
         };
+        let slot = slot.with_hash_of(block.records());
+        self.newest = block.records().iter().map(|it| it.change).fold(self.newest, Ord::max);
         self.sealed_bytes += block.content_bytes() as u64;
         self.sealed.insert(id.first, Arc::new(block));
         slot

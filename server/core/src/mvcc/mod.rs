@@ -21,6 +21,7 @@ pub(crate) mod encoded;
 pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod index;
+pub(crate) mod lost;
 pub(crate) mod range;
 pub(crate) mod read;
 pub(crate) mod record;
@@ -35,11 +36,13 @@ use self::history::History;
 use self::index::KeyIndex;
 use crate::lease::table::Leases;
 
-/// The data behind one lock: the key index, and the leases, which are changed in place and read as they are now.
+/// The data behind one lock: the key index, the leases and the lost values, which are changed in place and read as they
+/// are now.
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     pub(crate) index: KeyIndex,
     pub(crate) leases: Leases,
+    pub(crate) lost: lost::LostRecords,
 }
 
 /// The store, shared by the writer and all readers.

@@ -139,7 +139,9 @@ impl<'a> Reader<'a> {
         visit: &mut dyn FnMut(&Record) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
         let history = &self.shared.history;
+        let visit = &mut |record: &Record| visit(whole(record)?);
         for page in keys.chunks(INDEX_PAGE_KEYS) {
+            self.check_kept(page)?;
             self.looked_at(page.len())?;
             visited(page.len());
             if let [found] = page {
@@ -157,7 +159,18 @@ impl<'a> Reader<'a> {
         self.looked_at(1)?;
         self.charge(Meter::work, found.version.bytes())?;
         visited(1);
-        key_value(&self.shared.history.get(found.version.change(), self.access)?)
+        self.value_of(found.version.change())
+    }
+
+    /// The same by its change, without a cost.
+    pub(crate) fn value_of(&self, change: ChangeId) -> Result<KeyValue, ReadError> {
+        self.shared.read().lost.check([change].into_iter())?;
+        key_value(whole(&self.shared.history.get(change, self.access)?)?)
+    }
+
+    /// Fails if the value of one of these keys is lost.
+    pub(crate) fn check_kept(&self, keys: &[LiveKey]) -> Result<(), ReadError> {
+        self.shared.read().lost.check(keys.iter().map(|found| found.version.change()))
     }
 
     /// The key's create revision, version and lease. Reads the record only if the index doesn't know them.
@@ -181,6 +194,11 @@ impl<'a> Reader<'a> {
             lease,
         })
     }
+}
+
+/// A View from before a compaction may meet the stub of a value that was not declared lost, or no longer is.
+fn whole(record: &Record) -> Result<&Record, ReadError> {
+    if record.is_stub() { Err(ReadError::Lost(record.lost())) } else { Ok(record) }
 }
 
 /// Decodes a record.

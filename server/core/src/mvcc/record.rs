@@ -3,16 +3,23 @@
 //!
 //! Fields are in the order of their numbers; zero and empty ones are left out. So equal changes have equal bytes on
 //! every member, and HashKV equals etcd's. A tombstone contains only the key.
+//!
+//! A *stub* stands for a put whose value is lost, and is never sent to a client:
+//!
+//! ```text
+//!   zero 1 | the put's live hash 8 | its bytes 4 | the put without its value
+//! ```
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::codec::DecodeError;
 use crate::codec::wire::{Reader, put_varint, varint_len};
 use crate::event::KeyValue;
 use crate::ids::{ChangeId, LeaseId, Revision};
+use crate::outcome::Lost;
 
 const KEY: u8 = 1 << 3 | LENGTH;
 const CREATE: u8 = 2 << 3;
@@ -22,6 +29,10 @@ const VALUE: u8 = 5 << 3 | LENGTH;
 const LEASE: u8 = 6 << 3;
 /// Protobuf's wire type of length-prefixed fields.
 const LENGTH: u8 = 2;
+
+/// The first byte of a stub; no field has the number zero.
+const STUB: u8 = 0;
+const STUB_HEAD_BYTES: usize = 13;
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,10 +59,46 @@ impl Record {
     /// A record from a file, if its bytes are a change at this position.
     pub fn decode(change: ChangeId, tombstone: bool, bytes: Bytes) -> Result<Self, DecodeError> {
         let record = Self { change, tombstone, bytes };
-        if record.fields()?.key.is_empty() {
+        if record.fields()?.key.is_empty() || record.is_stub() {
             return Err(DecodeError::Contradiction("a record has an empty key"));
         }
         Ok(record)
+    }
+
+    /// The same for a stub.
+    pub(crate) fn decode_stub(change: ChangeId, bytes: Bytes) -> Result<Self, DecodeError> {
+        let stub = Self { change, tombstone: false, bytes };
+        let is_stub = stub.is_stub() && !stub.fields()?.key.is_empty();
+        is_stub.then_some(stub).ok_or(DecodeError::Contradiction("a record is no stub"))
+    }
+
+    /// The stub of a put with this hash and so many bytes.
+    pub(crate) fn stub(change: ChangeId, kv: &KeyValue, live_hash: u64, bytes: u64) -> Self {
+        let length = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let mut bytes = [&[STUB][..], &live_hash.to_be_bytes(), &length.to_be_bytes()].concat();
+        write_wire(&mut bytes, kv);
+        Self { change, tombstone: false, bytes: bytes.into() }
+    }
+
+    /// Whether it only stands for a put.
+    pub(crate) fn is_stub(&self) -> bool {
+        self.stub_head().is_some()
+    }
+
+    /// Bytes of the record, or of the one that it stands for.
+    pub(crate) fn plain_bytes(&self) -> usize {
+        self.stub_head().map_or(self.bytes.len(), |(_, bytes)| bytes as usize)
+    }
+
+    fn stub_head(&self) -> Option<(u64, u32)> {
+        let mut head = self.bytes.strip_prefix(&[STUB])?;
+        head.try_get_u64().ok().zip(head.try_get_u32().ok())
+    }
+
+    /// Names its value as a lost one.
+    pub fn lost(&self) -> Box<Lost> {
+        let key = self.key_value().map(|kv| kv.key).unwrap_or_default();
+        Box::new(Lost { key, revision: self.change.main })
     }
 
     /// A put. The bytes are copied, because a slice would keep the whole log entry in memory.
@@ -75,7 +122,9 @@ impl Record {
 
     /// The same without slices, which take longer to make than the rest.
     pub(crate) fn fields(&self) -> Result<Fields, DecodeError> {
-        let (fields, mod_revision) = decode(&self.bytes)?;
+        let skipped = if self.is_stub() { STUB_HEAD_BYTES } else { 0 };
+        let (mut fields, mod_revision) = decode(&self.bytes[skipped..])?;
+        fields.key = skipped + fields.key.start..skipped + fields.key.end;
         if !self.tombstone && mod_revision != self.change.main {
             return Err(DecodeError::Contradiction("a record's revision is not its place"));
         }
@@ -84,7 +133,7 @@ impl Record {
 
     /// This record's share of the live hash.
     pub(crate) fn live_hash(&self) -> u64 {
-        xxh3_64_with_seed(&self.bytes, KEY_ROWS)
+        self.stub_head().map_or_else(|| xxh3_64_with_seed(&self.bytes, KEY_ROWS), |(hash, _)| hash)
     }
 
     /// The history hash after this record.

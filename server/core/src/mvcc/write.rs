@@ -213,8 +213,12 @@ pub(crate) fn check_put_lease(shared: &Shared, put: &Put) -> Result<(), Rejectio
 }
 
 pub(crate) fn check_put_ignores(reader: &Reader<'_>, put: &Put) -> Result<(), Rejection> {
-    if (put.ignore_value || put.ignore_lease) && reader.key(&put.key).is_none() {
-        return Err(Rejection::KeyNotFound);
+    if !put.ignore_value && !put.ignore_lease {
+        return Ok(());
     }
-    Ok(())
+    let change = reader.key(&put.key).ok_or(Rejection::KeyNotFound)?.version.change();
+    match reader.shared.read().lost.get(change) {
+        Some(stub) if put.ignore_value => Err(Rejection::Lost(stub.lost())),
+        _ => Ok(()),
+    }
 }

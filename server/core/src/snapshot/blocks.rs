@@ -73,8 +73,7 @@ impl Blocks {
                     self.ready.push_back((id, block.bytes().clone()));
                 }
                 block => {
-                    for record in self.view.parts.shared.history.open(&run.known, block)?.records()
-                    {
+                    for record in run.known.open(block)?.records() {
                         if self.includes(from, record)? {
                             self.ready.extend(self.packer.push(record.clone()));
                         }
@@ -88,6 +87,12 @@ impl Blocks {
 
     fn includes(&self, from: ChangeId, record: &Record) -> Result<bool, ReadError> {
         let is_within = from <= record.change && record.change.main <= self.upto;
-        Ok(is_within && self.view.outlives_compaction(record)?)
+        let is_included = is_within && self.view.outlives_compaction(record)?;
+        // The receiver would lack a value that the entries after this View may still need.
+        let (keys, at) = (&self.view.parts.shared, self.view.at().index);
+        if is_included && record.is_stub() && !keys.read().lost.has_at(record.change, at) {
+            return Err(ReadError::Lost(record.lost()));
+        }
+        Ok(is_included)
     }
 }

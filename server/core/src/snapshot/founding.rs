@@ -54,6 +54,10 @@ impl Founding {
             Piece::Row { table, id, row } => {
                 self.before.recover(*table, id, row);
                 let row = without_token_key(*table, id, row.clone())?;
+                // Only a replay of a journal has such rows, and its snapshot has the values.
+                if *table == Table::Lost {
+                    return Ok(None);
+                }
                 self.after.recover(*table, id, &row);
                 if matches!(table, Table::Member | Table::Removed | Table::Alarm) {
                     self.tables.recover(*table, id, row)?;

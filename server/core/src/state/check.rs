@@ -82,7 +82,7 @@ fn check_key(
         && kv.version == latest.version
         && kv.lease == latest.lease
         && record.live_hash() == latest.row_hash
-        && record.bytes.len() as u64 == version.bytes();
+        && record.plain_bytes() as u64 == version.bytes();
     ensure(same, "the index says of a record what it does not say")?;
     if latest.lease != LeaseId(0) {
         ensure(keys.leases.contains(latest.lease), "a key hangs on a lease that is not there")?;

@@ -8,7 +8,10 @@ use crate::ids::{Index, QuotaId};
 use crate::lease::table::LeaseChange;
 use crate::meter::Cost;
 use crate::mutants::{Mutant, active};
+use crate::mvcc::Keys;
 use crate::mvcc::compact::{self, Sweep};
+use crate::mvcc::lost::is_kept;
+use crate::mvcc::record::Record;
 use crate::outcome::{Fatal, Rejection, Response};
 
 /// The limits within which a command runs, and the answers that are built.
@@ -117,6 +120,14 @@ impl State {
                 self.change_dictionaries(index, change);
                 Done::nothing(Response::None)
             }
+            Command::DeclareLost(stubs) => {
+                let Keys { index: keys, lost, .. } = &mut *self.shared.write();
+                let stubs = stubs.iter().flat_map(|(at, it)| Record::decode_stub(*at, it.clone()));
+                for stub in stubs.filter(|stub| is_kept(keys, stub, self.compacted)) {
+                    lost.declare(&stub, index, &mut self.rows);
+                }
+                Done::nothing(Response::None)
+            }
             Command::Downgrade(target) => {
                 self.tables.set_downgrade(*target, &mut self.rows);
                 Done::nothing(Response::None)
@@ -131,6 +142,8 @@ impl State {
             Ok(mark) => {
                 self.compacted = Some(mark);
                 self.count_compacted(mark);
+                let Keys { index, lost, .. } = &mut *self.shared.write();
+                lost.compact(index, mark, &mut self.rows);
                 self.sweep = Some(Sweep { after: None });
                 Done::nothing(Response::Compact)
             }

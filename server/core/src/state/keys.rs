@@ -29,7 +29,7 @@ impl Building {
 
     fn before(&mut self, writing: &Writing<'_>, op: Op<'_>) -> Result<(), Fatal> {
         let Some(answers) = &mut self.answers else { return Ok(()) };
-        if unless_stopped(answers.select(&writing.reader().metered(&self.meter), op))?.is_none() {
+        if unless_given_up(answers.select(&writing.reader().metered(&self.meter), op))?.is_none() {
             self.answers = None;
         }
         Ok(())
@@ -43,8 +43,13 @@ impl Building {
     ) -> Result<Option<Vec<OpAnswer>>, Fatal> {
         let Some(answers) = self.answers else { return Ok(None) };
         let reader = writing.reader().metered(&self.meter);
-        unless_stopped(answers.read(&reader, ops, effects.iter().copied()))
+        unless_given_up(answers.read(&reader, ops, effects.iter().copied()))
     }
+}
+
+/// A write does not depend on its answer, so it is applied even if the answer lacks a lost value.
+fn unless_given_up<T>(read: Result<T, ReadError>) -> Result<Option<T>, Fatal> {
+    if matches!(read, Err(ReadError::Lost(_))) { Ok(None) } else { unless_stopped(read) }
 }
 
 impl State {
@@ -67,7 +72,11 @@ impl State {
         if active(Mutant::CompareStale) {
             reader.revision = self.view.revision();
         }
-        match unless_stopped(txn::plan(&reader, txn))?.unwrap_or(Err(Rejection::TooMuchWork)) {
+        let plan = match txn::plan(&reader, txn) {
+            Err(ReadError::Lost(lost)) => return Ok(Rejection::Lost(lost).into()),
+            plan => plan,
+        };
+        match unless_stopped(plan)?.unwrap_or(Err(Rejection::TooMuchWork)) {
             Ok(plan) => {
                 let respond = |answers, revision| Response::Txn(plan.answer(answers, revision));
                 let mut done = self.run(&plan.ops, wanted, respond)?;

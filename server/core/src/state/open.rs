@@ -2,7 +2,7 @@
 //!
 //! Every checksum, every count and the live hash must agree with the checkpoint's meta. Otherwise this member must not
 //! serve the state: it has to be replaced. Large values are not read, because their outlines have their length and hash,
-//! unless a read has found damage since the last start.
+//! unless the member has given up repairing them one by one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,8 +57,9 @@ pub(super) fn open(store: Arc<dyn CheckpointStore>, options: Options) -> Result<
         return Err(Fatal::Store("the live hash differs from the checkpoint's".into()));
     }
     if store.is_suspect() {
-        state.shared.history.verify().map_err(ReadError::into_fatal)?;
+        // The state is refused only once: if no member has another, its intact records are still served.
         store.set_suspect(false).map_err(StoreError::into_fatal)?;
+        state.shared.history.verify().map_err(ReadError::into_fatal)?;
     }
     Ok(state)
 }
@@ -175,6 +176,9 @@ impl Recovery<'_> {
         if Sessions::owns(table, id) {
             return self.sessions.recover(table, id, row);
         }
+        if table == Table::Lost {
+            return self.shared.write().lost.recover(id.clone(), row);
+        }
         if table == Table::Lease {
             let id = id.as_ref().try_into().map_err(|_| DecodeError::Short)?;
             let terms = decode_lease(row)?;
@@ -252,7 +256,7 @@ impl Recovery<'_> {
     /// Attaches keys to leases. This is not stored: each key's newest change names its lease.
     fn attach_leases(&mut self) -> Result<(), Fatal> {
         let mut keys = self.shared.write();
-        let Keys { index, leases } = &mut *keys;
+        let Keys { index, leases, .. } = &mut *keys;
         for (key, entry) in index.iter() {
             let lease = entry.live().map(|(_, latest)| latest.lease);
             if let Some(id) = lease.filter(|id| *id != LeaseId(0))

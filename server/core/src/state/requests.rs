@@ -10,6 +10,16 @@ use crate::limits::REQUEST_ANSWER_MEMORY_MAX;
 use crate::meter::Cost;
 use crate::outcome::{Applied, Fatal, Rejection};
 
+impl Wanted {
+    /// Every member remembers the answer, so each builds it, but only as far as it can still be small enough.
+    pub(super) fn kept_limit(self, proposal: &Proposal) -> Option<Cost> {
+        let kept = Cost { work: self.work_max, answer: REQUEST_ANSWER_MEMORY_MAX, ..Cost::ANY };
+        // A scan of history passes keys that count as no work, so the entry's limit would not end it.
+        let scans = matches!(&proposal.command, Command::Txn(txn) if txn.scans_history());
+        proposal.request_id.filter(|_| proposal.work_max.is_none() || !scans).map(|_| kept)
+    }
+}
+
 impl State {
     /// Applies a request unless it was applied before. Remembered answers are checked before alarms: a request that was
     /// applied stays applied, even if an alarm was raised since.
@@ -27,11 +37,7 @@ impl State {
             Ok((_, Some(answer))) => return answer.repeated(at),
             Err(rejection) => return Ok(self.result_of(at, rejection.into())),
         };
-        // Every member remembers the answer, so each builds it, but only as far as it can still be small enough.
-        let kept = Cost { work: wanted.work_max, answer: REQUEST_ANSWER_MEMORY_MAX, ..Cost::ANY };
-        // A scan of history passes keys that count as no work, so the entry's limit would not end it.
-        let scans = matches!(&proposal.command, Command::Txn(txn) if txn.scans_history());
-        let kept = (proposal.work_max.is_none() || !scans).then_some(kept);
+        let kept = wanted.kept_limit(proposal);
         let mut done = self.perform(at.index, proposal, Wanted { kept, ..wanted })?;
         if matches!(done.outcome, Ok(_) | Err(Rejection::AnswerNotKept { .. })) {
             let answer =

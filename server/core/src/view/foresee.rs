@@ -14,9 +14,10 @@ use crate::admission::{
 use crate::auth::{Auth, AuthError, Need};
 use crate::command::{Actor, Command, Proposal};
 use crate::ids::{LeaseId, LogId};
-use crate::limits::TOMBSTONE_BYTES;
+use crate::limits::{REQUEST_ANSWER_MEMORY_MAX, TOMBSTONE_BYTES};
+use crate::meter::{Cost, Meter};
 use crate::mutants::{Mutant, active};
-use crate::mvcc::answer::{Answers, Op};
+use crate::mvcc::answer::{Answers, Op, read_ahead};
 use crate::mvcc::read::Reader;
 use crate::mvcc::write::check_put;
 use crate::mvcc::{compact, txn};
@@ -40,7 +41,7 @@ impl View {
         let admit = |ops: &[Op<'_>]| {
             let writer = self.quotas().of_user(self.auth(), proposal.actor.as_ref());
             match check_quotas(&reader, self.quotas(), writer, ops)? {
-                Ok(()) => weigh(&reader, ops).map(Ok),
+                Ok(()) => self.weigh(&reader, ops, proposal).map(Ok),
                 refused => Ok(refused),
             }
         };
@@ -51,7 +52,9 @@ impl View {
                 Ok(()) => admit(&[Op::Put(put)])?,
                 refused => refused,
             },
-            Command::DeleteRange(delete) => Ok(weigh(&reader, &[Op::DeleteRange(delete)])?),
+            Command::DeleteRange(delete) => {
+                Ok(self.weigh(&reader, &[Op::DeleteRange(delete)], proposal)?)
+            }
             Command::Txn(txn) => match txn::plan(&reader, txn)? {
                 Ok(plan) => admit(&plan.ops)?,
                 // Leases are read as they are now. If keys have changed since this View, the comparisons may now choose
@@ -78,6 +81,7 @@ impl View {
             | Command::Publish(_)
             | Command::ClusterVersion(_)
             | Command::Downgrade(_)
+            | Command::DeclareLost(_)
             | Command::Dictionary(_)
             | Command::ReserveSeat(_) => Ok(()),
         })
@@ -135,9 +139,22 @@ impl View {
             Err(rejection) => Err(rejection),
         })
     }
-}
 
-/// Counts the cost of the operations' answers, as far as it can be known before any of them has written.
-fn weigh(reader: &Reader<'_>, ops: &[Op<'_>]) -> Result<(), ReadError> {
-    ops.iter().try_for_each(|op| Answers::default().select(reader, *op))
+    /// Counts the cost of the operations' answers, as far as it can be known before any of them has written.
+    ///
+    /// An entry that needs a damaged value holds up all later ones, also the one that would declare the value lost. So
+    /// the values that all members will need are read here first.
+    fn weigh(&self, reader: &Reader<'_>, ops: &[Op<'_>], of: &Proposal) -> Result<(), ReadError> {
+        ops.iter().try_for_each(|op| Answers::default().select(reader, *op))?;
+        let within = |limit, of_answers| {
+            let meter = Meter::new(limit);
+            match read_ahead(&self.reader(reader.access).metered(&meter), ops, of_answers) {
+                Err(ReadError::Miss) if !meter.used().is_within(limit) => Ok(()),
+                read => read,
+            }
+        };
+        within(Cost::ANY, false)?;
+        let remembered = Cost { answer: REQUEST_ANSWER_MEMORY_MAX, ..Cost::ANY };
+        of.request_id.map_or(Ok(()), |_| within(remembered, true))
+    }
 }

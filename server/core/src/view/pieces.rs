@@ -67,6 +67,7 @@ impl KvPieces {
     }
 
     /// Reads the next keys, about that many bytes and at least one key; `None` after the last one. It can block.
+    /// After an error, nothing counts as read.
     pub fn next_piece(&mut self, bytes: usize) -> Result<Option<Vec<u8>>, ReadError> {
         if self.left.bytes == 0 {
             return Ok(None);
@@ -80,19 +81,22 @@ impl KvPieces {
             Ok(if taken < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         };
         if is_in_key_order(query) {
-            reader.walk(&query.range, self.left.at, self.after.take(), |found| {
+            reader.walk(&query.range, self.left.at, self.after.clone(), |found| {
                 match reader.passes(&found, &query.filter)? {
                     true => take(found),
                     false => Ok(ControlFlow::Continue(())),
                 }
             })?;
         } else {
-            while let Some(found) = self.left.sorted.pop()
-                && take(found)?.is_continue()
-            {}
+            for found in self.left.sorted.iter().rev() {
+                if take(found.clone())?.is_break() {
+                    break;
+                }
+            }
         }
         let mut piece = Vec::with_capacity(usize::try_from(taken).unwrap_or_default());
         reader.put_keys(&mut piece, &keys, query.keys_only)?;
+        self.left.sorted.truncate(self.left.sorted.len().saturating_sub(keys.len()));
         self.after = keys.pop().map(|last| last.key);
         let is_right = taken >= wanted && taken == piece.len() as u64;
         let left = self.left.bytes.checked_sub(taken).filter(|_| is_right);

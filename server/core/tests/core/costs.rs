@@ -249,8 +249,9 @@ fn an_entry_without_a_limit_reads_only_what_its_result_depends_on() {
     let attached = many(&|number| TxnOp::Put(put(key("new", number))));
     for (user, has_id, txn, visits_max) in [
         ("writer", false, &ranges, 0),
-        ("writer", true, &ranges, 400),
-        ("writer", true, &sorted, 400),
+        // A remembered answer is read twice: first to find damage, before anything changes.
+        ("writer", true, &ranges, 800),
+        ("writer", true, &sorted, 800),
         (ROOT, false, &attached, 1),
         ("writer", true, &attached, 1),
         ("nobody", false, &attached, 1),

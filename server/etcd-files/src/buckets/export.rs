@@ -140,7 +140,9 @@ impl Content {
                 }
             }
             Part::Records(from, blocks) => {
-                let run = self.state.view.run(from, blocks, access)?;
+                // After a repair, the caller takes this step again.
+                let run = self.state.view.run(from, blocks, access);
+                let run = run.inspect_err(|_| self.parts.push_front(part))?;
                 for record in &run.records {
                     let mut key = record_key(record.change).to_vec();
                     key.extend(record.tombstone.then_some(TOMBSTONE));

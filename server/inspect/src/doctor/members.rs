@@ -46,6 +46,7 @@ pub fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
         findings.extend(versions(view));
         findings.extend(distant(view));
         findings.extend(super::backups::findings(view));
+        findings.extend(super::damage::findings(view));
         let answers = unexplained().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
         findings.extend(answers.flat_map(|(row, state)| of_member(row, state)));
     }
@@ -289,6 +290,7 @@ mod tests {
             peer_check: None,
             disk_is_nearly_full: false,
             backups: None,
+            damage: Default::default(),
             round_trips: Vec::new(),
             leadership: Leadership::default(),
             errors: Vec::new(),

@@ -1,6 +1,7 @@
 //! What endangers a cluster, and the command that helps.
 
 mod backups;
+mod damage;
 mod leadership;
 mod members;
 mod quotas;

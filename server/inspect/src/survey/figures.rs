@@ -34,6 +34,8 @@ pub struct Figures {
     pub disk_is_nearly_full: bool,
     /// `None` unless the member has --backup-to.
     pub backups: Option<Backups>,
+    /// The damage to its stored values.
+    pub damage: Damage,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
     pub round_trips: Vec<(String, f64)>,
     /// Sick members, and the last handover.
@@ -78,6 +80,25 @@ pub struct Backups {
     pub failing: Vec<&'static str>,
     /// The time up to which the backup has all writes, in seconds since 1970; `None` if the member knows of no backup.
     pub newest: Option<f64>,
+}
+
+/// The damage to a member's stored values.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Damage {
+    /// Blocks that wait for a repair.
+    pub blocks: f64,
+    /// Blocks that were repaired since its start.
+    pub repaired: f64,
+    /// Values of which no copy is left.
+    pub lost: f64,
+}
+
+impl Damage {
+    fn parse(text: &str) -> Self {
+        let [blocks, repaired, lost] = ["blocks", "repaired_blocks_total", "lost_values"]
+            .map(|name| value(text, &format!("kvd_damage_{name}")).unwrap_or(0.0));
+        Self { blocks, repaired, lost }
+    }
 }
 
 impl Backups {
@@ -127,6 +148,7 @@ impl Figures {
             peer_check: label(text, "kvd_tls_peer_check"),
             round_trips: means(text, "etcd_network_peer_round_trip_time_seconds"),
             backups: Backups::parse(text),
+            damage: Damage::parse(text),
             leadership: Leadership::parse(text),
             disk_is_nearly_full: value(text, "kvd_disk_nearly_full").is_some_and(|it| it > 0.0),
         }

@@ -3,7 +3,7 @@
 use kvd_proto::etcdserverpb::StatusResponse;
 use kvd_proto::insight::SurveyReply;
 
-use super::figures::{Backups, Figures, Leadership, Rates};
+use super::figures::{Backups, Damage, Figures, Leadership, Rates};
 use super::reading::{Answer, Reading, Seen};
 use crate::text;
 
@@ -86,6 +86,8 @@ pub struct State {
     pub disk_is_nearly_full: bool,
     /// `None` unless the member has --backup-to.
     pub backups: Option<Backups>,
+    /// The damage to its stored values.
+    pub damage: Damage,
     /// The mean time that heartbeats to other members took, in seconds, by their ids in hexadecimal.
     pub round_trips: Vec<(String, f64)>,
     /// Sick members, and the last handover.
@@ -179,6 +181,7 @@ impl State {
             certificate_seconds: figures.as_ref().and_then(|it| it.certificate_seconds),
             weak_certificates: figures.iter().flat_map(|it| it.weak_certificates.clone()).collect(),
             peer_check: figures.as_ref().and_then(|it| it.peer_check.clone()),
+            damage: figures.as_ref().map(|it| it.damage).unwrap_or_default(),
             backups: figures.as_ref().and_then(|it| it.backups.clone()),
             disk_is_nearly_full: figures.as_ref().is_some_and(|it| it.disk_is_nearly_full),
             round_trips: figures.as_ref().map(|it| it.round_trips.clone()).unwrap_or_default(),

@@ -31,7 +31,7 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::{Applied, Fatal, Hold};
 use kvd_core::snapshot::Capture;
 use kvd_core::state::{CompactProgress, State};
-use kvd_core::view::{Converted, Sparse};
+use kvd_core::view::{Converted, Hole, ReadError, Sparse};
 use kvd_storage::space::SpaceWatch;
 use kvd_telemetry::metrics::ApplyMeters;
 use kvd_telemetry::traces::Traces;
@@ -45,6 +45,7 @@ use crate::apply::feed::{Changes, Feed};
 use crate::apply::lease_clock::LeaseClock;
 use crate::apply::state_samples::Samples;
 use crate::budget::Budgets;
+use crate::damage::Damage;
 use crate::health::disk::Stopwatch;
 use crate::limits::{
     APPLY_SLICE_ENTRIES, BRIEF_ANSWER_BYTES, ENTRY_BYTES_MIN, SPARE_ANSWER_KEYS,
@@ -61,10 +62,31 @@ pub(crate) enum Reply {
     Proposer(Box<dyn FnOnce(Applied) + Send>),
     /// This member forwarded the entry. It needs this answer only if the leader's does not arrive.
     Spare(Box<dyn FnOnce(Applied) + Send>),
+    /// As one of these, but the answer would need a damaged value. The client learns only that the entry was applied.
+    Bare(Box<Self>),
+}
+
+impl Reply {
+    fn is_proposer(&self) -> bool {
+        match self {
+            Self::Bare(reply) => reply.is_proposer(),
+            reply => matches!(reply, Self::Proposer(_)),
+        }
+    }
+
+    fn send(self, applied: Applied) {
+        match self {
+            Self::Proposer(reply) | Self::Spare(reply) => reply(applied),
+            Self::Bare(reply) => reply.send(applied),
+        }
+    }
 }
 
 /// Committed entries, in order; with a reply if their answer is awaited here.
 type Committed = VecDeque<(Entry, Option<Reply>)>;
+
+/// Takes the entries that are left of a batch, because the first of them has met a damaged value.
+type Reported = oneshot::Sender<Result<Committed, ApplyError>>;
 
 /// Why the applier did not do what was requested.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -83,18 +105,20 @@ pub enum ApplyError {
     NotCompacted(Revision),
 }
 
-/// Blocks that were read on another thread, and that smaller ones will replace.
+/// Blocks that were read on another thread, and that others will replace.
 pub(crate) enum Repack {
     /// Without the records that compaction has removed.
     Sparse(Sparse),
     /// With compressed values.
     Converted(Converted),
+    /// With the records of a damaged block.
+    Filled(Box<Hole>),
 }
 
 /// Requests to the applier.
 pub(crate) enum Work {
     /// Apply committed entries, in order.
-    Entries(Committed, oneshot::Sender<Result<(), ApplyError>>),
+    Entries(Committed, Reported),
     /// Hand a checkpoint at the applied index to the checkpointer, unless one is on its way.
     Checkpoint(oneshot::Sender<Option<Meta>>),
     /// A checkpoint of the state with this generation became durable.
@@ -120,6 +144,7 @@ pub(crate) struct Applier {
     samples: Samples,
     pins: Pins,
     stopwatch: Stopwatch,
+    damage: Damage,
     #[cfg(any(test, feature = "testing"))]
     forge: forge::Forge,
 }
@@ -140,6 +165,8 @@ pub(crate) struct Followers {
     pub(crate) volume: Arc<SpaceWatch>,
     /// Runs while consensus waits for the applier's thread.
     pub(crate) stopwatch: Stopwatch,
+    /// Repairs the values that entries need.
+    pub(crate) damage: Damage,
 }
 
 #[cfg(test)]
@@ -154,6 +181,7 @@ impl Followers {
             budgets: Budgets::for_tests(),
             volume: SpaceWatch::for_tests(),
             stopwatch: Stopwatch::default(),
+            damage: Damage::new(Duration::ZERO),
         }
     }
 }
@@ -173,7 +201,8 @@ impl Applier {
         fatal: Box<dyn Fn(Arc<Fatal>) + Send>,
         followers: Followers,
     ) -> Self {
-        let Followers { leases, samples, meters, traces, budgets, volume, stopwatch } = followers;
+        let Followers { leases, samples, meters, traces, budgets, volume, stopwatch, damage } =
+            followers;
         let published = Published::new(state.publish());
         leases.load(&published.view());
         let (queue, work) = mpsc::channel(QUEUE);
@@ -217,6 +246,7 @@ impl Applier {
             samples,
             pins,
             stopwatch,
+            damage,
             #[cfg(any(test, feature = "testing"))]
             forge,
         }
@@ -241,7 +271,7 @@ struct ApplyWorker {
     checkpoint_in_flight: bool,
     /// openraft's batch that is reported as applied only once the checkpoint in flight is durable: until then openraft
     /// sends no more. Usually no entry is left of it, and its proposers already have their answers.
-    held: Option<(Committed, oneshot::Sender<Result<(), ApplyError>>)>,
+    held: Option<(Committed, Reported)>,
     /// A reader still uses data that compaction would remove; compaction is tried again after the next work.
     compaction_blocked: bool,
     /// Applying or compacting failed. The state may hold half an entry, so nothing may be made from it any more, least
@@ -293,6 +323,7 @@ impl Worker<Work> for ApplyWorker {
                     Repack::Sparse(sparse) => {
                         self.state.merge(sparse).map_err(|error| self.end(error))
                     }
+                    Repack::Filled(hole) => self.state.fill(*hole).map_err(|error| self.end(error)),
                     Repack::Converted(converted) => {
                         self.state.convert(converted);
                         Ok(())
@@ -358,11 +389,7 @@ impl Worker<Work> for ApplyWorker {
 }
 
 impl ApplyWorker {
-    fn apply_batch(
-        &mut self,
-        mut entries: Committed,
-        done: oneshot::Sender<Result<(), ApplyError>>,
-    ) {
+    fn apply_batch(&mut self, mut entries: Committed, done: Reported) {
         let bytes_max = self.quarters(UNSEALED_WITHIN_BATCH_MAX);
         let has_room = |state: &State, _: &Entry| state.unsealed_bytes() < bytes_max;
         let result = self.apply_while(&mut entries, has_room).map_err(|error| self.end(error));
@@ -373,27 +400,28 @@ impl ApplyWorker {
         if !self.void && self.is_ahead_of_disk() {
             self.held = Some((entries, done));
         } else {
-            let _openraft_gone = done.send(result);
+            let _openraft_gone = done.send(result.map(|()| entries));
         }
     }
 
     /// Applies the entries that were held off, or lets openraft send more.
     fn go_on(&mut self) {
         match self.held.take() {
-            Some((entries, done)) if entries.is_empty() => drop(done.send(Ok(()))),
+            Some((entries, done)) if entries.is_empty() => drop(done.send(Ok(entries))),
             Some((entries, done)) => self.apply_batch(entries, done),
             None => {}
         }
     }
 
     /// Applies an entry. An answer is built only if a client waits for it, and only within the memory that is free.
-    fn apply_one(&mut self, entry: &Entry, reply: Option<&Reply>) -> Result<Applied, Fatal> {
+    fn apply_one(&mut self, entry: &Entry, reply: Option<&Reply>) -> Result<Applied, ReadError> {
         let limit = match reply {
             None => return self.state.apply_within(entry, None),
             // Twice the proposer's limits, because the state may have grown since.
             Some(Reply::Proposer(_)) => {
                 Cost { keys: 2 * Cost::TXN.keys, work: 2 * Cost::TXN.work, ..Cost::ANY }
             }
+            Some(Reply::Bare(_)) => return self.state.apply_within(entry, Some(Cost::default())),
             Some(Reply::Spare(_)) => {
                 Cost { keys: SPARE_ANSWER_KEYS, ..Cost::TXN }.with_memory(BRIEF_ANSWER_BYTES)
             }
@@ -417,7 +445,7 @@ impl ApplyWorker {
         ApplyError::Fatal(error)
     }
 
-    /// Applies and removes entries from the front, as long as `may` allows the next one.
+    /// Applies and removes entries from the front, as long as `may` allows the next one, and it meets no damaged value.
     fn apply_while(
         &mut self,
         entries: &mut Committed,
@@ -438,7 +466,13 @@ impl ApplyWorker {
                 let entry = self.forge.pass(entry);
                 let _steps = self.traces.steps("apply", &entry.proposal);
                 let begun = std::time::Instant::now();
-                let mut applied = self.apply_one(&entry, reply.as_ref())?;
+                let mut applied = match self.apply_one(&entry, reply.as_ref()) {
+                    Err(ReadError::Damaged(_)) => {
+                        entries.push_front((entry, reply));
+                        break;
+                    }
+                    applied => applied.map_err(ReadError::into_fatal)?,
+                };
                 self.meters.applied(entry.proposal.as_ref(), &applied, begun.elapsed());
                 self.samples.note(&self.state);
                 let bytes = entry.proposal.as_ref().map_or(0, |it| it.len() as u64);
@@ -449,7 +483,7 @@ impl ApplyWorker {
                     _ if applied.changed.keys() > 0 => revisions = None,
                     _ => {}
                 }
-                let proposed_here = matches!(reply, Some(Reply::Proposer(_)));
+                let proposed_here = reply.as_ref().is_some_and(Reply::is_proposer);
                 leases.extend(applied.leases.drain(..).map(|change| (change, proposed_here)));
                 answers.extend(reply.map(|reply| (reply, applied)));
             }
@@ -459,12 +493,12 @@ impl ApplyWorker {
             self.leases.follow(leases.drain(..));
             self.publish(revisions);
             self.meters.visible(slice_begun.elapsed());
-            for (Reply::Proposer(reply) | Reply::Spare(reply), applied) in answers.drain(..) {
+            for (reply, applied) in answers.drain(..) {
                 debug_assert!(
                     self.is_visible(applied.log_id.index),
                     "an answer comes before its View"
                 );
-                reply(applied);
+                reply.send(applied);
             }
         }
         self.heed_backlog();

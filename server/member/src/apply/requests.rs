@@ -7,9 +7,10 @@ use kvd_core::state::State;
 use tokio::sync::oneshot;
 
 use super::pins::Pins;
-use super::{Applier, ApplyError, Published, Repack, Reply, Work};
+use super::{Applier, ApplyError, Committed, Published, Repack, Reply, Work};
 use crate::apply::feed::Feed;
 use crate::apply::state_samples::Samples;
+use crate::damage::Damage;
 
 impl Applier {
     /// Everything that is applied from now on, for watchers.
@@ -48,9 +49,34 @@ impl Applier {
             return Ok(());
         }
         self.stopwatch.start();
-        let applied = self.ask(|done| Work::Entries(entries, done)).await;
+        let applied = self.apply_on_its_thread(entries).await;
         self.stopwatch.stop();
-        applied?
+        applied
+    }
+
+    /// An entry waits for as long as it needs a damaged value. Its answer waits for one round of the repair.
+    async fn apply_on_its_thread(&self, mut entries: Committed) -> Result<(), ApplyError> {
+        let mut waited_for = None;
+        loop {
+            entries = self.ask(|done| Work::Entries(entries, done)).await??;
+            let Some((entry, reply)) = entries.front_mut() else {
+                self.damage.set_blocks_applying(false);
+                return Ok(());
+            };
+            let has_waited = waited_for.replace(entry.log_id) == Some(entry.log_id);
+            match reply.take_if(|reply| has_waited && !matches!(reply, Reply::Bare(_))) {
+                Some(whole) => *reply = Some(Reply::Bare(Box::new(whole))),
+                None => {
+                    self.damage.set_blocks_applying(has_waited);
+                    self.damage.next_round().await;
+                }
+            }
+        }
+    }
+
+    /// Waits for the repair of damaged blocks.
+    pub(crate) fn damage(&self) -> &Damage {
+        &self.damage
     }
 
     /// Requests a checkpoint. Returns its meta once it was handed over, or `None` if another one is in flight.

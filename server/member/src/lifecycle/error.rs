@@ -111,8 +111,8 @@ pub enum Refusal {
     Bootstrapped(MemberId),
     /// The member needs another state, and is the only one.
     #[error(
-        "the checkpoint cannot be used ({0}) and there is no peer to fetch it from: move the data directory away and \
-         restore a backup, with `kvctl snapshot restore`"
+        "the checkpoint cannot be used ({0}) and there is no peer to fetch it from: move the data directory away, and \
+         restore what `kvctl salvage` reads from it, or a backup, with `kvctl snapshot restore`"
     )]
     NoState(Lack),
     /// `--force-new-cluster` was given, but these members are a quorum together with this one.
@@ -228,7 +228,8 @@ impl Loss {
     fn remedy(&self) -> &'static str {
         match self {
             Self::Damaged(_) => {
-                "move the data directory away and restore a backup, with `kvctl snapshot restore`"
+                "move the data directory away, and restore what `kvctl salvage` reads from it, or a backup, with `kvctl \
+                 snapshot restore`"
             }
             Self::Missing => {
                 "if it was moved, name its directory with --wal-dir; otherwise move the data directory away and restore \

@@ -68,6 +68,8 @@ pub(super) struct Facts {
     pub(super) greetings: Option<Vec<HelloReply>>,
     /// The wait for the others to go on without this member, after the loss of its log.
     pub(super) wait: Option<Wait>,
+    /// The result of the last attempt to fill the holes of a damaged log.
+    pub(super) holes: Option<Holes>,
     /// The search for a usable state.
     pub(super) search: Option<Search>,
     /// Whether the log has the last entry that the state has applied, or begins after it.
@@ -146,6 +148,17 @@ pub(super) struct Wait {
     pub(super) newest: Option<LogId>,
     /// Whether that leader responded that this member has no vote.
     pub(super) is_learner: bool,
+}
+
+/// Whether a damaged log has all its entries again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Holes {
+    /// It has, durably.
+    Filled,
+    /// No member that responds has this entry.
+    Open(LogId),
+    /// Its end or its vote is in doubt, or it cannot be written.
+    Unfillable,
 }
 
 /// The progress of a member that needs another state.

@@ -39,7 +39,7 @@ impl Fetcher<'_> {
         if search.rounds == ROUNDS_BEFORE_ADVICE {
             tracing::error!(
                 "no member has a state to send: if all have lost theirs, move the data directories away and restore a \
-                 backup, with `kvctl snapshot restore`"
+                 backup, or what `kvctl salvage` reads from them"
             );
         }
         let others = self.others(search).await;

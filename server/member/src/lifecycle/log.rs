@@ -50,7 +50,7 @@ pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Los
 /// over for as long as it can read them. A checkpoint waits for the log, so this covers its rows too.
 pub(super) fn keep_format(world: &World, log: &RaftLog, state: &State) -> Result<(), StartError> {
     let stores = Arc::clone(&world.stores);
-    if stores.format() >= Format::OF_ALL_ENTRIES {
+    if stores.format() >= Format::NEWEST {
         return Ok(());
     }
     // Release 0.1.0 stored users under the first format.
@@ -61,7 +61,7 @@ pub(super) fn keep_format(world: &World, log: &RaftLog, state: &State) -> Result
     let stored = AtomicU32::new(stores.format() as u32);
     log.before_entry(Box::new(move |entry| {
         let has = stored.load(Ordering::Relaxed);
-        if has >= Format::OF_ALL_ENTRIES as u32 {
+        if has >= Format::NEWEST as u32 {
             return Ok(());
         }
         let needed = raft::format(entry);

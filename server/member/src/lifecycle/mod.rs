@@ -17,6 +17,7 @@ mod alone;
 mod error;
 mod facts;
 mod fetch;
+mod holes;
 mod identity;
 mod join;
 mod log;

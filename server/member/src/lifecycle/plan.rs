@@ -36,7 +36,7 @@ pub(super) enum Plan {
     Mark(Marker),
     /// Ask the leader that has committed this entry to end its term.
     EndTerm(LogId),
-    /// Restart the process, so that the lost log can be set aside before it is opened.
+    /// Restart the process, so that it opens a log that is whole again, or sets a lost one aside.
     Restart,
     /// Begin the new log of a repair after the state, with a vote for the leader of the state's last entry.
     BeginLog,
@@ -110,6 +110,8 @@ pub(super) enum Question {
     Greetings,
     /// [`Facts::wait`], which begins for this reason.
     Members(Loss),
+    /// [`Facts::holes`].
+    Holes,
     /// The next entry in [`Facts::wait`].
     Commit,
     /// [`Facts::search`], which begins for this reason.

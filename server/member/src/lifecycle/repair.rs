@@ -30,8 +30,12 @@ pub(super) enum Hindrance {
          intact log, start one of these once with --force-new-cluster, or restore a backup"
     )]
     NoQuorum(String),
-    #[error("all members have lost their logs; restore a backup, with `kvctl snapshot restore`")]
+    #[error(
+        "all members have damaged logs; restore a backup, or what `kvctl salvage` reads from their directories"
+    )]
     AllLost,
+    #[error("no member that responds has entry {0}, and {1}")]
+    Hole(LogId, Box<Self>),
     #[error("the leader {0} has not handed leadership over; it is asked again")]
     SameTerm(MemberId),
 }

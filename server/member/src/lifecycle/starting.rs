@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind::StorageFull;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::LocalBoxFuture;
 use kvd_core::checkpoint::CheckpointStore as _;
@@ -11,24 +11,26 @@ use kvd_core::excess::{check_name, check_urls};
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDirError, Marker};
-use kvd_storage::log::RaftLog;
+use kvd_storage::log::{RaftLog, Remains};
 use tokio::sync::watch;
 
 use super::error::{Lack, StartError};
-use super::facts::{Facts, Members, Opened, Search, StateFacts, Wait};
+use super::facts::{Facts, Holes, Members, Opened, Search, StateFacts, Wait};
 use super::fetch::Fetcher;
+use super::holes::Filler;
 use super::identity::Identified;
 use super::plan::{Plan, Question, plan};
 use super::repair::{Caller, Hindrance};
 use super::{alone, log, releases, roll_call};
 use crate::config::{MemberConfig, World};
+use crate::damage::Damage;
 use crate::fatal::Restart;
 use crate::fence::Fence;
 use crate::health::Health;
 use crate::node::{Node, Parts};
 use crate::peer::identity::Identity;
 use crate::peer::pool::Peers;
-use crate::peer_side::{self, PeerSide};
+use crate::peer_side::{self, PeerSide, SharedRemains};
 use crate::raft::{self, Installer, SnapshotSender};
 use crate::stores::LiveState;
 use crate::threads::{ReaderPool, log_lane};
@@ -50,7 +52,10 @@ pub struct Starting {
     readers: ReaderPool,
     /// `None` if it is damaged or missing.
     log: Option<RaftLog>,
+    /// What can be read of a damaged log, once that was asked for.
+    remains: Option<SharedRemains>,
     sender: SnapshotSender,
+    damage: Damage,
     fence: Fence,
     health: Health,
     /// Tells probes why the start waits.
@@ -96,13 +101,16 @@ pub fn open(
 
     let readers = ReaderPool::new(world.threads);
     let fence = Fence::new();
-    let sender = SnapshotSender::new(readers.clone(), SNAPSHOT_BYTES_PER_SECOND, fence.clone());
+    let damage = Damage::new(config.limits.request_timeout());
+    let rate = SNAPSHOT_BYTES_PER_SECOND;
+    let sender = SnapshotSender::new(readers.clone(), rate, fence.clone(), damage.clone());
     let peer_side = Arc::new(PeerSide::new(peer_side::Parts {
         own,
         process: log_lane::draw(&world.random).max(1),
         has_served: !facts.markers.founding,
         log: log.clone(),
         snapshot_sender: sender.clone(),
+        readers: readers.clone(),
         health: health.clone(),
         fatal: world.fatal.clone(),
         fence: fence.clone(),
@@ -120,7 +128,9 @@ pub fn open(
         peers,
         readers,
         log,
+        remains: None,
         sender,
+        damage,
         fence,
         health,
         status: watch::Sender::default(),
@@ -166,7 +176,10 @@ impl Starting {
                 }
                 Plan::EndTerm(entry) => self.call_for_repair(Some(entry)).await?,
                 Plan::Restart => {
-                    let reason = "the other members have gone on without this one";
+                    let reason = match self.facts.holes {
+                        Some(Holes::Filled) => "the holes in the log are filled",
+                        _ => "the other members have gone on without this one",
+                    };
                     self.world.fatal.raise(Restart(reason.to_owned()));
                     return std::future::pending().await;
                 }
@@ -238,6 +251,7 @@ impl Starting {
             peers: self.peers,
             readers: self.readers,
             sender: self.sender,
+            damage: self.damage,
             fence: self.fence,
             health: self.health,
             peer_side: &self.peer_side,
@@ -268,6 +282,7 @@ impl Starting {
                 }
                 self.facts.wait = Some(Wait { members, ..Wait::default() });
             }
+            Question::Holes => self.facts.holes = Some(self.fill_holes().await?),
             Question::Commit => self.call_for_repair(None).await?,
             Question::Sources(lack @ Lack::LogLost) => {
                 self.peer_side.note_repair();
@@ -351,6 +366,28 @@ impl Starting {
         if stop.is_ok() { Err(StartError::Stopped) } else { Ok(()) }
     }
 
+    async fn fill_holes(&mut self) -> Result<Holes, StartError> {
+        if self.remains.is_none() {
+            let (disk, wal) = (Arc::clone(&self.world.disk), self.world.wal.clone());
+            match self.blocking(move || Remains::read(disk, &wal)).await? {
+                Err(error) if error.is_damage() => {}
+                read => self.remains = Some(Arc::new(Mutex::new(read.map_err(StartError::Log)?))),
+            }
+        }
+        let Some(remains) = &self.remains else { return Ok(Holes::Unfillable) };
+        self.peer_side.serve_remains(Arc::clone(remains));
+        let filler = Filler {
+            own: self.own.member_id,
+            peers: &self.peers,
+            readers: &self.readers,
+            random: &self.world.random,
+            remains,
+            applied: self.state.applied(),
+        };
+        let wait = self.facts.wait.as_ref().expect("the plan asks for the members first");
+        Ok(filler.fill(&wait.members).await)
+    }
+
     /// Asks the leader for a new entry, or to end the term of this one. If that fails, says why and pauses.
     async fn call_for_repair(&mut self, ends: Option<LogId>) -> Result<(), StartError> {
         let caller = Caller {
@@ -366,7 +403,12 @@ impl Starting {
             Some(entry) => caller.end_term(wait, entry).await,
         };
         self.facts.outdated = releases::outdated(&self.peers, self.own.member_id, &wait.members);
-        let Err(hindrance) = called else { return Ok(()) };
+        // The member that has the entry may have started meanwhile.
+        let open = self.facts.holes.take_if(|holes| matches!(holes, Holes::Open(_)));
+        let Err(mut hindrance) = called else { return Ok(()) };
+        if let Some(Holes::Open(hole)) = open {
+            hindrance = Hindrance::Hole(hole, Box::new(hindrance));
+        }
         self.log_hindrance(&hindrance);
         self.pause().await
     }

@@ -19,6 +19,7 @@ use crate::availability::Availability;
 use crate::budget::Budgets;
 use crate::cluster::{Cluster, has_started};
 use crate::config::{MemberConfig, World};
+use crate::damage::Damage;
 use crate::fence::Fence;
 use crate::handles::Handles;
 use crate::handover::{self, Handovers};
@@ -37,7 +38,7 @@ use crate::raft::{self, Checkpoints, ConsensusError, Installer, Raft, SnapshotSe
 use crate::refusals::Refusals;
 use crate::request::Requests;
 use crate::space::Space;
-use crate::tasks::{Queues, Tasks, Upkeep};
+use crate::tasks::{Queues, Repair, Tasks, Upkeep};
 use crate::threads::ReaderPool;
 use crate::threads::checkpoint_lane::CheckpointLane;
 use crate::unlogged::Unlogged;
@@ -67,6 +68,7 @@ pub(crate) struct Parts<'a> {
     /// Readers for consensus: the log's older entries, and snapshots between members.
     pub(crate) readers: ReaderPool,
     pub(crate) sender: SnapshotSender,
+    pub(crate) damage: Damage,
     pub(crate) fence: Fence,
     pub(crate) health: Health,
     pub(crate) peer_side: &'a PeerSide,
@@ -115,8 +117,21 @@ impl<'a> Parts<'a> {
         let applier = applying.applier.clone();
         self.peer_side.serve_state(applier.clone());
         self.peers.insist_on(directory(applier.published()));
+        let declarer = Arc::default();
+        let repair = Repair {
+            own: self.own.member_id,
+            applier: applier.clone(),
+            checkpoints: applying.checkpoints.clone(),
+            peers: self.peers.clone(),
+            log: self.log.clone(),
+            stores: Arc::clone(&world.stores),
+            readers: ReaderPool::of(world.threads, "repair", 1, 0),
+            fatal: world.fatal.clone(),
+            declarer: Arc::clone(&declarer),
+        };
+        let checkpoints = applying.checkpoints.clone();
         let store_changes =
-            tasks.start_before_consensus(applier, applying.checkpoints.clone(), became_durable);
+            tasks.start_before_consensus(applier, checkpoints, became_durable, repair);
 
         let turns = installer.turns();
         let raft = self.build_consensus(&applying, installer.with_lane(lane)).await?;
@@ -140,6 +155,7 @@ impl<'a> Parts<'a> {
 
         let (defragment, defragments) = mpsc::channel(RECLAIM_ASKED_MAX);
         let requests = Requests::new(&handles, defragment, self.went_on_alone);
+        declarer.get_or_init(|| Arc::clone(&requests.writer));
         let aside = ReaderPool::aside(world.threads);
         let upkeep = Upkeep { store_changes, defragments, aside, turns, founds: self.founds };
         tasks.start_upkeep(&handles, &requests, upkeep);
@@ -175,6 +191,7 @@ impl<'a> Parts<'a> {
             budgets: Arc::clone(&budgets),
             volume: Arc::clone(&world.volume),
             stopwatch: self.health.disk_watch().applying.clone(),
+            damage: self.damage.clone(),
         };
         let send = Box::new(move |generation, checkpoint| lane.send(generation, checkpoint));
         let rhythm = Rhythm { entries_max: config.snapshot_count, member: self.own.member_id };
@@ -249,6 +266,7 @@ impl<'a> Parts<'a> {
             applier.feed().clone(),
             published,
             ReaderPool::new(world.threads),
+            self.damage.clone(),
             world.meters.watches.clone(),
             &budgets,
             config.limits.ends_watches,

@@ -111,6 +111,12 @@ pub struct Status {
     pub downgrade: Option<ClusterVersion>,
     /// Every member, and whether its state is known to differ from the majority's.
     pub state_differs: BTreeMap<MemberId, bool>,
+    /// Blocks that are known to be damaged here.
+    pub damaged_blocks: u64,
+    /// Blocks that were repaired since start.
+    pub repaired_blocks: u64,
+    /// Values of which no copy is left.
+    pub lost_values: u64,
 }
 
 /// Gathers the status from the parts of a member. It changes nothing.
@@ -227,6 +233,9 @@ impl Monitor {
             pending_events: self.watches.pending_events(),
             requests: view.request_counts(),
             downgrade: view.downgrade(),
+            damaged_blocks: view.damaged_count() as u64,
+            repaired_blocks: self.applier.damage().repaired(),
+            lost_values: view.lost_count() as u64,
             state_differs: view.membership().1.nodes.keys().map(|id| (*id, differs(id))).collect(),
         }
     }

@@ -1,6 +1,7 @@
 //! Serves the calls of other members. It works before Raft runs: a starting peer asks which members exist and whether
 //! its id is in use, and a peer without usable state fetches this member's state.
 
+mod copies;
 mod fork;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use kvd_telemetry::metrics::{PeerMeters, Traffic};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
+pub(crate) use self::copies::SharedRemains;
 use crate::agreement::verdict::disputed;
 use crate::apply::Applier;
 use crate::cluster::Cluster;
@@ -37,6 +39,7 @@ use crate::quorum::members::MemberChanges;
 use crate::quorum::progress;
 use crate::quorum::propose::Proposer;
 use crate::raft::{Incoming, SnapshotSender};
+use crate::threads::ReaderPool;
 use crate::{agreement, raft};
 
 /// The error of a member whose fence is raised: it sends nothing that comes from its state.
@@ -52,6 +55,8 @@ pub(crate) struct Parts {
     /// `None` if the log is damaged or missing.
     pub(crate) log: Option<RaftLog>,
     pub(crate) snapshot_sender: SnapshotSender,
+    /// Readers for consensus.
+    pub(crate) readers: ReaderPool,
     pub(crate) health: Health,
     pub(crate) fatal: FatalSignal,
     pub(crate) fence: Fence,
@@ -67,6 +72,8 @@ pub struct PeerSide {
     dropped: OnceLock<BTreeMap<MemberId, LogId>>,
     running: OnceLock<Running>,
     repairs_log: AtomicBool,
+    /// What can be read of this member's log, if that is damaged.
+    remains: OnceLock<SharedRemains>,
     other_receiver_logged: Once,
 }
 
@@ -96,6 +103,7 @@ impl PeerSide {
             dropped: OnceLock::new(),
             running: OnceLock::new(),
             repairs_log: AtomicBool::new(false),
+            remains: OnceLock::new(),
             other_receiver_logged: Once::new(),
         }
     }

@@ -73,7 +73,7 @@ pub(crate) fn newest_membership(
 
 /// The oldest format of a data directory that has this entry.
 pub(crate) fn format(entry: &LogEntry) -> Format {
-    payload::decode(entry.payload.clone()).map_or(Format::OF_ALL_ENTRIES, |payload| {
+    payload::decode(entry.payload.clone()).map_or(Format::NEWEST, |payload| {
         payload.proposal.as_ref().map_or(Format::First, Format::of_proposal)
     })
 }

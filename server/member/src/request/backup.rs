@@ -86,11 +86,11 @@ impl Sending {
     }
 
     /// Ends the stream with an error.
-    pub(super) async fn fail(self, reason: Unavailable) {
+    pub(super) async fn fail(self, reason: impl Into<RequestError>) {
         let _client_gone = self.parts.send(Err(reason.into())).await;
     }
 
-    async fn all(&self, plan: Plan) -> Result<(), Unavailable> {
+    async fn all(&self, plan: Plan) -> Result<(), RequestError> {
         let file = self.planned(plan).await?;
         let (left_bytes, revision) = (file.size_bytes(), file.view().revision());
         tracing::info!(bytes = left_bytes, %revision, "sending a snapshot to a client");
@@ -106,24 +106,24 @@ impl Sending {
     }
 
     /// Determines the size of the file, unless the client leaves meanwhile.
-    async fn planned(&self, mut plan: Plan) -> Result<FileStream, Unavailable> {
+    async fn planned(&self, mut plan: Plan) -> Result<FileStream, RequestError> {
         loop {
-            let step = move || plan.step(Access::Disk).map(|has_more| (plan, has_more));
-            let (back, has_more) = self.reader.read(step).await?;
+            let (back, has_more) = self.reader.step(plan, |plan| plan.step(Access::Disk)).await?;
             plan = back;
             if self.parts.is_closed() {
-                return Err(Unavailable::Stopped);
+                return Err(Unavailable::Stopped.into());
             }
             if !has_more {
-                return self.reader.read(move || plan.finish()).await;
+                let finish = |plan: &mut Option<Plan>| plan.take().map(Plan::finish).transpose();
+                let (_, file) = self.reader.step(Some(plan), finish).await?;
+                return Ok(file.expect("finishing reads no value, so it runs once"));
             }
         }
     }
 
-    async fn parts(&self, mut reading: Reading, due: Instant) -> Result<(), Unavailable> {
+    async fn parts(&self, mut reading: Reading, due: Instant) -> Result<(), RequestError> {
         loop {
-            let next = move || reading.next().map(|part| (reading, part));
-            let (back, part) = self.reader.read(next).await?;
+            let (back, part) = self.reader.step(reading, Reading::next).await?;
             reading = back;
             let is_last = part.is_none();
             let hash = || Bytes::copy_from_slice(reading.hash.clone().finish().as_ref());
@@ -196,7 +196,8 @@ mod tests {
         state.apply(&Entry { log_id, proposal: None, membership: None }, false).unwrap();
         state.publish();
         let readers = ReaderPool::new(Threads::Simulated);
-        let reader = StateReader::new(readers, fence.clone(), FatalSignal::new());
+        let damage = crate::damage::Damage::new(Duration::ZERO);
+        let reader = StateReader::new(readers, fence.clone(), FatalSignal::new(), damage);
         let (sending, parts) = Sending::new(reader, taking_time, harm);
         (sending, parts, Plan::new(state.capture()))
     }

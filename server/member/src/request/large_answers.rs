@@ -72,10 +72,10 @@ async fn send(
         Ok(Err(failed)) => failed,
         Err(_elapsed) => {
             tracing::warn!(seconds = limit.as_secs(), "a client read a large response too slowly");
-            Unavailable::Timeout
+            Unavailable::Timeout.into()
         }
     };
-    let _client_gone = pieces.send(Err(failed.into())).await;
+    let _client_gone = pieces.send(Err(failed)).await;
 }
 
 async fn send_all(
@@ -83,10 +83,9 @@ async fn send_all(
     mut keys: KvPieces,
     pieces: &mpsc::Sender<Piece>,
     counted: impl Fn(Vec<u8>) -> Bytes,
-) -> Result<(), Unavailable> {
+) -> Result<(), RequestError> {
     loop {
-        let next = move || keys.next_piece(ANSWER_PIECE_BYTES).map(|piece| (keys, piece));
-        let (rest, piece) = reader.read(next).await?;
+        let (rest, piece) = reader.step(keys, |keys| keys.next_piece(ANSWER_PIECE_BYTES)).await?;
         keys = rest;
         let Some(piece) = piece else { return Ok(()) };
         if pieces.send(Ok(counted(piece))).await.is_err() {

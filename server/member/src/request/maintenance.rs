@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::checkpoint::Meta;
+use kvd_core::outcome::Lost;
 use kvd_core::snapshot::Capture;
 use kvd_etcd_files::Plan;
 use kvd_net::shutdown::Shutdown;
@@ -30,6 +31,9 @@ const OWN_LIMIT: Duration = Duration::from_secs(4 * 3600);
 
 /// How long a stopping member waits for its last checkpoint. One of the usual size takes a fraction of that.
 const LAST_CHECKPOINT_LIMIT: Duration = Duration::from_secs(3);
+
+/// The most damaged values in one answer, and the most lost ones.
+const LISTED_MAX: usize = 1000;
 
 /// Why no disk space was freed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -133,6 +137,19 @@ impl Maintenance {
         let (sending, parts) = self.sending(|bytes| taking_time(bytes).max(OWN_LIMIT), None);
         tokio::spawn(sending.run(Plan::new(capture), None));
         Ok(Backup { at, revision, hash, parts })
+    }
+
+    /// The values that are damaged here without a known copy, and those that are lost. With `gives_up`, it first has the
+    /// former declared lost, without waiting for silent members.
+    pub async fn damage(&self, gives_up: bool) -> [Vec<Lost>; 2] {
+        let damage = self.applier.damage();
+        if gives_up {
+            let missing = damage.findings().missing.clone();
+            damage.findings().given_up = missing;
+        }
+        damage.next_round().await;
+        let missing = damage.findings().missing.iter().take(LISTED_MAX).cloned().collect();
+        [missing, self.applier.published().view().lost(LISTED_MAX)]
     }
 
     /// Prepares a transfer that takes a turn of this queue, if any.

@@ -63,7 +63,8 @@ impl Requests {
     ) -> Self {
         let reader = Arc::new(Reader::new(handles));
         let fence = handles.availability.fence().clone();
-        let state = StateReader::new(handles.readers.clone(), fence, handles.world.fatal.clone());
+        let (fatal, damage) = (handles.world.fatal.clone(), handles.applier.damage().clone());
+        let state = StateReader::new(handles.readers.clone(), fence, fatal, damage);
         let compression = Compression::new(handles);
         Self {
             door: Door::new(handles),

@@ -31,6 +31,7 @@ use crate::Caller;
 use crate::availability::Availability;
 use crate::budget::{Budgets, Share};
 use crate::cluster::Cluster;
+use crate::damage::Damage;
 use crate::error::{RequestError, Unavailable};
 use crate::fair::{Demand, Flow, Throttle};
 use crate::fatal::FatalSignal;
@@ -85,6 +86,7 @@ pub struct Reader {
     readers: ReaderPool,
     scanners: ReaderPool,
     fatal: FatalSignal,
+    damage: Damage,
     meters: ReadMeters,
     /// How long a request may take.
     timeout: Duration,
@@ -141,6 +143,7 @@ impl Reader {
             readers: handles.readers.clone(),
             scanners: handles.scanners.clone(),
             fatal: handles.world.fatal.clone(),
+            damage: handles.applier.damage().clone(),
             meters: handles.world.meters.reads.clone(),
             timeout: handles.config.limits.request_timeout(),
         }
@@ -272,7 +275,7 @@ impl Reader {
         }
     }
 
-    /// Runs a read within a limit. It may run up to three times.
+    /// Runs a read within a limit. It may run up to three times, and again after each attempt to repair a block.
     pub(super) async fn measured<T, F>(
         &self,
         flow: Flow,
@@ -287,12 +290,17 @@ impl Reader {
         let brief = limit.at_most(BRIEF);
         let (mut found, mut used) = attempt_here(view.clone(), brief, &**read);
         for (threads, within) in [(&self.readers, brief), (&self.scanners, limit)] {
-            if matches!(found, Err(ReadError::Miss)) && used.is_within(within) {
+            let (mut is_due, mut waits_since) = (matches!(found, Err(ReadError::Miss)), None);
+            while is_due && used.is_within(within) {
                 let caller = Arc::new(());
                 let (view, read) = (view.clone().asked_by(&caller), Arc::clone(read));
                 let run =
                     threads.run_for(flow, move || attempt(view, Access::Disk, within, &*read));
                 (found, used) = Box::pin(run).await.ok_or(Unavailable::Stopped)?;
+                is_due = matches!(found, Err(ReadError::Damaged(_)));
+                if is_due {
+                    Box::pin(self.damage.wait(&mut waits_since)).await?;
+                }
             }
         }
         tally::visited(used.keys);
@@ -309,6 +317,8 @@ impl Reader {
                 self.availability.fence().check()?;
                 answer.map_err(RequestError::from)
             }
+            Err(ReadError::Lost(lost)) => Err(Rejection::Lost(lost).into()),
+            Err(ReadError::Damaged(_)) => Err(Unavailable::Damaged.into()),
             Err(error) => {
                 self.fatal.raise(error.into_fatal());
                 Err(Unavailable::Stopped.into())

@@ -1,8 +1,10 @@
 //! Reads from the state for as long as a client takes the result: snapshots, and large answers.
 
+use kvd_core::outcome::Rejection;
 use kvd_core::view::ReadError;
 
-use crate::error::Unavailable;
+use crate::damage::Damage;
+use crate::error::{RequestError, Unavailable};
 use crate::fair::Flow;
 use crate::fatal::FatalSignal;
 use crate::fence::Fence;
@@ -15,11 +17,17 @@ pub(super) struct StateReader {
     flow: Flow,
     fence: Fence,
     fatal: FatalSignal,
+    damage: Damage,
 }
 
 impl StateReader {
-    pub(super) fn new(readers: ReaderPool, fence: Fence, fatal: FatalSignal) -> Self {
-        Self { readers, flow: Flow::OWN, fence, fatal }
+    pub(super) fn new(
+        readers: ReaderPool,
+        fence: Fence,
+        fatal: FatalSignal,
+        damage: Damage,
+    ) -> Self {
+        Self { readers, flow: Flow::OWN, fence, fatal, damage }
     }
 
     /// A reader whose reads take their turns in this flow.
@@ -27,18 +35,27 @@ impl StateReader {
         Self { flow, ..self.clone() }
     }
 
-    /// Returns nothing from a state that is wrong.
-    pub(super) async fn read<T: Send + 'static>(
+    /// Takes one step of a long read, and takes it again after a repair. Returns nothing from a state that is wrong.
+    pub(super) async fn step<S: Send + 'static, T: Send + 'static>(
         &self,
-        read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
-    ) -> Result<T, Unavailable> {
-        let result = self.readers.run_for(self.flow, read).await.ok_or(Unavailable::Stopped)?;
-        if self.fence.is_raised() {
-            return Err(Unavailable::Diverged);
+        mut reading: S,
+        step: fn(&mut S) -> Result<T, ReadError>,
+    ) -> Result<(S, T), RequestError> {
+        let mut waits_since = None;
+        loop {
+            let run = self.readers.run_for(self.flow, move || (step(&mut reading), reading));
+            let result;
+            (result, reading) = run.await.ok_or(Unavailable::Stopped)?;
+            self.fence.check()?;
+            match result {
+                Ok(read) => return Ok((reading, read)),
+                Err(ReadError::Damaged(_)) => self.damage.wait(&mut waits_since).await?,
+                Err(ReadError::Lost(lost)) => return Err(Rejection::Lost(lost).into()),
+                Err(error) => {
+                    self.fatal.raise(error.into_fatal());
+                    return Err(Unavailable::Stopped.into());
+                }
+            }
         }
-        result.map_err(|error| {
-            self.fatal.raise(error.into_fatal());
-            Unavailable::Stopped
-        })
     }
 }

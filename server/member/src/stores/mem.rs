@@ -83,6 +83,12 @@ impl MemStores {
         self.lock().inner.is_cut()
     }
 
+    /// The disk with the live store's files of values.
+    #[must_use]
+    pub fn disk(&self) -> SimDisk {
+        self.lock().disk.clone()
+    }
+
     /// How many received states have replaced the live store since the last crash.
     #[must_use]
     pub fn installs(&self) -> u64 {

@@ -40,6 +40,11 @@ pub trait Stores: Send + Sync {
     /// Deletes the stores that a failed start would have needed.
     fn note_running(&self) -> Result<(), StoreError>;
 
+    /// Writes the small files of the data directory again that were deleted.
+    fn restore_deleted(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Lets stores have shards from now on, which no earlier release reads.
     fn allow_shards(&self);
 

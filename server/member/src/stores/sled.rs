@@ -9,7 +9,6 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::mvcc::LargeBlock;
-use kvd_core::outcome::Fatal;
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDir, DataDirError};
 use kvd_storage::fs::RealDisk;
@@ -144,12 +143,7 @@ impl Shared {
         SledStore::open_and_read(path, self.options.clone(), |head| {
             let stored = Stored::open(ShardedStore::open(head, self.may_shard())?)?;
             let state = State::open(Arc::clone(&stored.store) as _, StateOptions::DEFAULT);
-            let state = state.map_err(|error| match error {
-                Fatal::Device(reason) => StoreError::Failed(reason),
-                Fatal::Store(reason) => StoreError::Corrupt(reason),
-                broken => StoreError::Corrupt(broken.to_string()),
-            })?;
-            Ok((stored, state))
+            Ok((stored, state?))
         })
     }
 
@@ -177,6 +171,13 @@ impl Stores for SledStores {
 
     fn note_running(&self) -> Result<(), StoreError> {
         self.shared.data_dir().note_running().map_err(failed)
+    }
+
+    fn restore_deleted(&self) -> Result<(), StoreError> {
+        for file in self.shared.data_dir().restore_deleted().map_err(failed)? {
+            tracing::warn!(file, "a deleted file was written again");
+        }
+        Ok(())
     }
 
     fn allow_shards(&self) {

@@ -11,6 +11,7 @@ mod probes;
 mod ready;
 mod reclaim;
 mod removal;
+mod repair;
 mod scrub;
 mod steward;
 mod supervisor;
@@ -31,6 +32,7 @@ use self::outgrown::Outgrown;
 use self::ready::Readiness;
 use self::reclaim::Reclaim;
 use self::removal::Removal;
+pub(crate) use self::repair::Repair;
 use self::scrub::Scrub;
 pub(crate) use self::supervisor::Tasks;
 use self::supervisor::{Done, Until};
@@ -62,14 +64,16 @@ pub(crate) struct Upkeep {
 }
 
 impl Tasks {
-    /// Starts the only task that must run before consensus does: openraft replays the log when it starts, and a long
-    /// replay makes checkpoints. The result is for [`Upkeep::store_changes`].
+    /// Starts the tasks that must run before consensus does: openraft replays the log when it starts, and a replay may make
+    /// checkpoints, or need a damaged value. The result is for [`Upkeep::store_changes`].
     pub(crate) fn start_before_consensus(
         &mut self,
         applier: Applier,
         checkpoints: Checkpoints,
         durable: mpsc::Receiver<(u64, Meta)>,
+        repair: Repair,
     ) -> watch::Sender<()> {
+        self.spawn("repair", Until::Stopped, &Handle::current(), repair.run());
         let noted = watch::Sender::new(());
         let task = checkpoints::note_durable(applier, checkpoints, durable, noted.clone());
         self.spawn("durable checkpoints", Until::Stopped, &Handle::current(), task);
@@ -128,7 +132,7 @@ impl Tasks {
         let (compression, poll) = (requests.compression.clone(), config.limits.compression_poll);
         self.upkeep("scrub", Scrub::new(handles, compression.clone(), &inputs).run());
         self.upkeep("dictionaries", dictionaries::run(cluster(), writer(), compression, poll));
-        let reclaim = Reclaim::new(handles, inputs.aside, inputs.turns);
+        let reclaim = Reclaim::new(handles, requests, inputs.aside, inputs.turns);
         self.upkeep("defragmentation", reclaim.run(inputs.defragments, noted));
         if let Some(keep) = config.auto_compaction {
             self.upkeep("auto compaction", compactor::compact(cluster(), writer(), keep));

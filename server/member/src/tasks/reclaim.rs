@@ -10,14 +10,16 @@
 //! member does this on its own.
 
 mod choice;
+mod secrets;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
+use kvd_core::compression::Compressor;
 use kvd_core::ids::Revision;
-use kvd_core::view::{BlockUse, Sparse};
+use kvd_core::view::{BlockUse, ReadError, Sparse};
 use kvd_storage::sled_store::{Part, ShardUse, ShardedStore};
 use kvd_storage::space::{Level, Room};
 use kvd_storage::split_store::{Effort, SplitStore};
@@ -32,7 +34,7 @@ use crate::limits::{
     HISTORY_BYTES, HISTORY_REVISIONS_PER_KEY, RECLAIM_LOOK, RECLAIM_PAUSE, RECLAIM_RETRY,
 };
 use crate::raft::Checkpoints;
-use crate::request::{Defragment, ReclaimError};
+use crate::request::{Defragment, ReclaimError, Requests, Writer};
 use crate::space::Space;
 use crate::stores::turns::Turns;
 use crate::stores::{Renewed, Stores};
@@ -66,6 +68,8 @@ pub(super) struct Reclaim {
     levels: watch::Receiver<Level>,
     fence: Fence,
     readers: ReaderPool,
+    writer: Arc<Writer>,
+    compressor: Arc<Compressor>,
     /// Threads that do the work, apart from those that serve reads.
     aside: ReaderPool,
     /// Ensures that only one new store is built at a time.
@@ -81,7 +85,12 @@ pub(super) struct Reclaim {
 }
 
 impl Reclaim {
-    pub(super) fn new(handles: &Handles<'_>, aside: ReaderPool, turns: Turns) -> Self {
+    pub(super) fn new(
+        handles: &Handles<'_>,
+        requests: &Requests,
+        aside: ReaderPool,
+        turns: Turns,
+    ) -> Self {
         Self {
             applier: handles.applier.clone(),
             checkpoints: handles.checkpoints.clone(),
@@ -90,6 +99,8 @@ impl Reclaim {
             levels: handles.world.levels.clone(),
             fence: handles.availability.fence().clone(),
             readers: handles.readers.clone(),
+            writer: Arc::clone(&requests.writer),
+            compressor: Arc::clone(&requests.compression.compressor),
             aside,
             turns,
             counted: (0, None),
@@ -156,6 +167,10 @@ impl Reclaim {
 
     /// Frees what is worth it, and tells the other parts of the member what it found.
     async fn free(&mut self, is_asked: bool) -> Result<(), ReclaimError> {
+        if is_asked {
+            self.await_sweep().await;
+            self.replace_dictionaries().await?;
+        }
         let mark = (self.checkpoints.generation(), self.applier.published().view().compacted());
         let is_swept = !self.applier.pins().is_compacting();
         let (began, before) = (Instant::now(), self.sizes().await?);
@@ -192,15 +207,24 @@ impl Reclaim {
         Ok(())
     }
 
+    /// Waits until the last compaction has removed its records, unless a reader holds it up.
+    async fn await_sweep(&self) {
+        let pins = self.applier.pins();
+        while pins.is_compacting() && pins.waited(Instant::now()) < RECLAIM_LOOK {
+            sleep(RECLAIM_LOOK / 100).await;
+        }
+    }
+
     /// Returns whether a part in sled was freed. A part that has no room does not hold up the others: they may make it.
     async fn free_parts(&mut self, is_asked: bool) -> Result<bool, ReclaimError> {
         let unless_fatal = |done: Result<bool, ReclaimError>| match done {
             Err(error @ ReclaimError::Fatal(_)) => Err(error),
             done => Ok(done),
         };
+        let lacks_head = self.stores.sled().is_some_and(|sled| sled.lacks_head());
         let files = unless_fatal(self.merge_files(is_asked).await.map(|()| false))?;
         let shards = unless_fatal(self.empty_shards(is_asked).await)?;
-        Ok(self.renew_head(is_asked).await? | shards? | files?)
+        Ok(self.renew_head(is_asked || lacks_head).await? | shards? | files?)
     }
 
     /// Counts the dead records in shards. The store learns of dead blocks only from a checkpoint, and of dead records not
@@ -283,8 +307,8 @@ impl Reclaim {
         if is_sharded {
             self.empty(Part::Head).await?;
         } else {
-            self.pack(|(store, _), block| block.is_sparse() && !store.has_in_file(block.id))
-                .await?;
+            let is_wanted = move |block: BlockUse| block.is_sparse() || is_asked && block.dead > 0;
+            self.pack(move |(store, _), it| is_wanted(it) && !store.has_in_file(it.id)).await?;
         }
         self.copy_head().await?;
         self.delete_unnamed().await?;
@@ -309,7 +333,7 @@ impl Reclaim {
         is_wanted: impl Fn(&Live, BlockUse) -> bool + Copy + Send + 'static,
     ) -> Result<(), ReclaimError> {
         self.space.store().freed = None;
-        let mut after = None;
+        let (mut after, mut waits_since) = (None, None);
         loop {
             let generation = self.checkpoints.generation();
             let (began, view, stores) =
@@ -319,8 +343,14 @@ impl Reclaim {
                 view.sparse_after(after, &|block| is_wanted(&live, block))
             });
             let read = self.applier.beside_slow_read(read).await;
-            let sparse =
-                read.ok_or(ReclaimError::Stopping)?.map_err(|error| fatal(error.into_fatal()))?;
+            let sparse = match read.ok_or(ReclaimError::Stopping)? {
+                Err(ReadError::Damaged(_)) => {
+                    self.applier.damage().wait(&mut waits_since).await?;
+                    continue;
+                }
+                sparse => sparse.map_err(|error| fatal(error.into_fatal()))?,
+            };
+            waits_since = None;
             let Some(sparse) = sparse else { break };
             after = Some(Sparse::last(&sparse));
             // Larger steps than a checkpoint would delay writes.

@@ -1,16 +1,17 @@
 //! Reads all stored values slowly, so that damage is found before a client or a new member needs them, and compresses
 //! the large ones that are still plain.
 //!
-//! A pass begins soon after the start, when compression becomes possible, and once a day. Damage restarts the process, as
-//! it does when a client reads it; the start then fetches the state from another member.
+//! A pass begins soon after the start, when compression becomes possible, and once a day. `repair` replaces the damaged
+//! blocks that it finds.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
+use kvd_core::checkpoint::StoreError;
 use kvd_core::codec::Format;
 use kvd_core::ids::ChangeId;
 use kvd_core::view::Converted;
+use kvd_storage::log::RaftLog;
 use kvd_storage::space::SpaceWatch;
 use kvd_storage::split_store::SplitStore;
 use prometheus_client::metrics::counter::Counter;
@@ -32,6 +33,7 @@ pub(super) struct Scrub {
     applier: Applier,
     checkpoints: Checkpoints,
     stores: Arc<dyn Stores>,
+    log: RaftLog,
     volume: Arc<SpaceWatch>,
     compression: Compression,
     /// Threads that do the work, apart from those that serve reads.
@@ -50,6 +52,7 @@ impl Scrub {
             checkpoints: handles.checkpoints.clone(),
             stores: Arc::clone(&handles.world.stores),
             volume: Arc::clone(&handles.world.volume),
+            log: handles.log.clone(),
             compression,
             aside: upkeep.aside.clone(),
             store_changes: upkeep.store_changes.clone(),
@@ -67,7 +70,8 @@ impl Scrub {
         loop {
             tokio::time::sleep(self.poll).await;
             let generation = self.checkpoints.generation();
-            self.ensure_unsuspected()?;
+            self.report_damage();
+            self.restore_deleted().await;
             let is_changed = converted != Some(generation) || changes.has_changed().unwrap_or(true);
             if is_changed && self.may_convert() {
                 changes.mark_unchanged();
@@ -91,12 +95,28 @@ impl Scrub {
         }
     }
 
-    /// Not every reader stops the member: a snapshot for another member would only fail again and again.
-    fn ensure_unsuspected(&self) -> Result<(), ReclaimError> {
-        if self.stores.live().is_suspect() {
-            return Err(fatal(StoreError::Corrupt("a read has found a damaged value".to_owned())));
+    /// Not every reader waits for a repair: this task and a merge of files pass over damaged blocks.
+    fn report_damage(&self) {
+        if self.applier.published().view().damaged_count() > 0 {
+            self.applier.damage().note();
         }
-        Ok(())
+    }
+
+    /// Has the files written again that another program has deleted. Those of the state are copied like garbage.
+    async fn restore_deleted(&self) {
+        self.log.restore_deleted();
+        let (stores, changes) = (Arc::clone(&self.stores), self.store_changes.clone());
+        let restore = move || {
+            let (in_files, in_sled) = (stores.live().note_deleted_files()?, stores.sled());
+            if in_files | in_sled.is_some_and(|sled| sled.note_deleted_files()) {
+                changes.send_replace(());
+            }
+            stores.restore_deleted()
+        };
+        let restored: Option<Result<(), StoreError>> = self.aside.run(restore).await;
+        if let Some(Err(error)) = restored {
+            tracing::debug!(%error, "deleted files are looked for again later");
+        }
     }
 
     /// Takes a step from sled to files of values, if sled has large values.
@@ -126,7 +146,7 @@ impl Scrub {
         let (mut may_convert, mut has_converted) = (true, false);
         while let Some(from) = next.filter(|next| next.main <= last) {
             let (step_began, view) = (Instant::now(), self.applier.published().view());
-            self.ensure_unsuspected()?;
+            self.report_damage();
             may_convert &= self.may_convert();
             let compressor = may_convert.then(|| Arc::clone(&self.compression.compressor));
             let step = self.aside.run(move || view.scrub(from, blocks, compressor.as_deref()));
@@ -144,6 +164,7 @@ impl Scrub {
             }
             tokio::time::sleep(pause).await;
         }
+        self.report_damage();
         if has_converted {
             self.checkpoints.of_now(&self.applier).await?;
             tracing::info!(seconds = began.elapsed().as_secs(), "compressed the stored values");

@@ -5,13 +5,12 @@
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_core::event::Event;
+use kvd_core::event::{Event, EventKind};
 use kvd_core::ids::Revision;
 use kvd_core::mutants::{Mutant, active};
-use kvd_core::outcome::Fatal;
+use kvd_core::outcome::{Fatal, Lost};
 use kvd_core::view::{Access, ReadError, View};
 use kvd_core::watch::{Matcher, encode_event};
 
@@ -37,6 +36,8 @@ struct Gathered {
     interest: Interest,
     watchers: Vec<(WatcherKey, Revision)>,
     events: Vec<(Revision, Bytes)>,
+    /// Its puts whose values are lost, in order.
+    losses: Vec<Lost>,
 }
 
 /// How a scan reads.
@@ -77,7 +78,8 @@ pub(super) fn scan(
         from = Some(from.map_or(one.next, |from: Revision| from.min(one.next)));
         let at = *by_class.entry(one.class).or_insert_with(|| {
             let interest = one.interest.clone();
-            classes.push(Gathered { interest, watchers: Vec::new(), events: Vec::new() });
+            let (watchers, events, losses) = Default::default();
+            classes.push(Gathered { interest, watchers, events, losses });
             classes.len() - 1
         });
         classes[at].watchers.push((one.watcher, one.next));
@@ -99,7 +101,7 @@ pub(super) fn scan(
             // One class alone may fit. The others get another turn.
             Reached::Overflow(_) if classes.len() > 1 => {
                 found.extend(classes.drain(1..).flat_map(|class| class.watchers).map(unread));
-                classes[0].events = Vec::new();
+                (classes[0].events, classes[0].losses) = Default::default();
                 from = classes[0].watchers.iter().map(|(_, next)| *next).min().unwrap_or(from);
             }
             Reached::Overflow(at) => {
@@ -140,9 +142,8 @@ fn gather(
     let (mut bytes, mut changes, mut revisions) = (0, 0, 0);
     let mut last = None;
     let (mut reached, mut memory) = (Reached::End(view.revision()), 0);
-    let mut failed = None;
-    let visited = view.scan(from, view.revision(), access, &mut |event| {
-        let main = event.change.main;
+    let visited = view.scan_with_losses(from, view.revision(), access, &mut |event| {
+        let main = event.as_ref().map_or_else(|lost| lost.revision, |event| event.change.main);
         if last.is_some_and(|last| last != main) {
             revisions += 1;
             let is_full = revisions >= CATCH_UP_REVISIONS
@@ -150,20 +151,25 @@ fn gather(
                 || bytes >= CATCH_UP_BYTES;
             if is_full {
                 reached = Reached::End(last.unwrap_or(main));
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
         }
         last = Some(main);
         changes += 1;
-        match take(view, &event, matcher, classes, access) {
-            Ok((offered, held)) => (bytes, memory) = (bytes + offered, memory + held),
-            Err(error) => {
-                failed = Some(error);
-                return ControlFlow::Break(());
+        match event {
+            Ok(event) => {
+                let (offered, held) = take(view, &event, matcher, classes, access)?;
+                (bytes, memory) = (bytes + offered, memory + held);
             }
+            Err(lost) => matcher.visit(&lost.key, &mut |same_range| {
+                for at in same_range {
+                    let Gathered { interest, losses, .. } = &mut classes[*at];
+                    losses.extend(interest.wants(EventKind::Put).then(|| Lost::clone(&lost)));
+                }
+            }),
         }
         if memory <= bytes_max {
-            return ControlFlow::Continue(());
+            return Ok(ControlFlow::Continue(()));
         }
         for class in classes.iter_mut() {
             class.events.truncate(class.events.partition_point(|(revision, _)| *revision < main));
@@ -173,16 +179,11 @@ fn gather(
         } else {
             Reached::End(Revision(main.0 - 1))
         };
-        ControlFlow::Break(())
+        Ok(ControlFlow::Break(()))
     });
-    match (failed, visited) {
-        (Some(error), _) | (None, Err(error)) => Err(error),
-        // The compaction mark came from the same View, so the View must have these revisions.
-        (None, Ok(Err(rejection))) => {
-            Err(Fatal::Invariant(format!("a scan from {from}: {rejection}")).into())
-        }
-        (None, Ok(Ok(()))) => Ok(reached),
-    }
+    // The compaction mark came from the same View, so the View must have these revisions.
+    visited?.map_err(|rejection| Fatal::Invariant(format!("a scan from {from}: {rejection}")))?;
+    Ok(reached)
 }
 
 /// Gives an event to the classes that want it, and returns the bytes added to all of them, and the memory that this
@@ -221,15 +222,24 @@ fn take(
 /// Gives each watcher of a class the events from its next revision on. Watchers that start at the same event share one
 /// batch.
 fn hand_out(class: &Gathered, read: Revision, bytes_max: usize, found: &mut Vec<ScanResult>) {
-    let mut known: HashMap<usize, (Option<Arc<Batch>>, Revision)> = HashMap::new();
+    let mut known = HashMap::new();
     for (watcher, next) in &class.watchers {
         let start = class.events.partition_point(|(revision, _)| revision < next);
+        // A watcher gets all revisions before a lost event, and then ends.
+        let lost = class.losses.iter().find(|lost| (*next..=read).contains(&lost.revision));
+        if let Some(lost) = lost.filter(|lost| lost.revision == *next) {
+            let read = Err(Unreadable::Lost(Box::new(lost.clone())));
+            found.push(ScanResult { watcher: *watcher, events: None, read });
+            continue;
+        }
+        let read = lost.map_or(read, |lost| Revision(lost.revision.0 - 1));
         let cut = || {
-            let (end, read) = cut(&class.events[start..], read, bytes_max);
+            let whole = class.events.partition_point(|(revision, _)| *revision <= read).max(start);
+            let (end, read) = cut(&class.events[start..whole], read, bytes_max);
             let events = class.events[start..start + end].iter().map(|(_, event)| event.clone());
             ((end > 0).then(|| Batch::new(events.collect())), read)
         };
-        let (events, read) = known.entry(start).or_insert_with(cut).clone();
+        let (events, read) = known.entry((start, read)).or_insert_with(cut).clone();
         // A watcher that starts after the scanned part makes no progress.
         let read = read.max(Revision(next.0 - 1));
         found.push(ScanResult { watcher: *watcher, events, read: Ok(read) });

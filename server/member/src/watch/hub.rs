@@ -14,6 +14,7 @@ use std::sync::Arc;
 use kvd_core::auth::{Auth, AuthError};
 use kvd_core::ids::Revision;
 use kvd_core::mutants::{Mutant, active};
+use kvd_core::outcome::Lost;
 use kvd_core::range::KeyRange;
 
 use super::batch::Batch;
@@ -131,6 +132,8 @@ pub(crate) enum Unreadable {
     Compacted(Revision),
     /// Its events take more memory than a response may.
     TooLarge,
+    /// The value of one of its events is lost.
+    Lost(Box<Lost>),
 }
 
 /// Numbers of streams and watches.
@@ -283,14 +286,14 @@ impl Hub {
     }
 
     /// Ends a watch, and sends the reason. For an unknown id there is no message, as in etcd.
-    pub(crate) fn end(&mut self, stream: StreamKey, id: WatchId, reason: &'static str) {
+    pub(crate) fn end(&mut self, stream: StreamKey, id: WatchId, reason: impl Into<String>) {
         let Some(target) = self.streams.get_mut(&stream) else { return };
         let Some(key) = target.watchers.remove(&id) else { return };
         let class = self.watchers.get(&key).and_then(|watcher| self.classes.get(watcher.class));
         target.bytes -= class.map_or(0, |class| class.interest.bytes());
         let outbox = Arc::clone(&target.outbox);
         self.remove(key);
-        outbox.answer(Message::Canceled { id, revision: self.revision, reason });
+        outbox.answer(Message::Canceled { id, revision: self.revision, reason: reason.into() });
     }
 
     /// Reports the stream's progress if all its watches are up to date. Otherwise it sends nothing, and the client asks

@@ -38,6 +38,7 @@ use self::outbox::Waiting;
 use crate::apply::Published;
 use crate::apply::feed::{Changes, Feed};
 use crate::budget::{Budget, Budgets};
+use crate::damage::Damage;
 use crate::limits::{
     CATCH_UP_OFFER_BYTES, DELIVERIES_PER_TURN, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
 };
@@ -56,6 +57,7 @@ pub(crate) struct Watches {
     feed: Feed,
     published: Published,
     readers: ReaderPool,
+    damage: Damage,
     meters: WatchMeters,
     waiting: Arc<Waiting>,
     budget: Budget,
@@ -74,6 +76,7 @@ impl Watches {
         feed: Feed,
         published: Published,
         readers: ReaderPool,
+        damage: Damage,
         meters: WatchMeters,
         budgets: &Budgets,
         ends_watches: bool,
@@ -87,6 +90,7 @@ impl Watches {
             feed,
             published,
             readers,
+            damage,
             meters,
             waiting: Arc::default(),
             revision: watch::Sender::new(revision),
@@ -193,8 +197,8 @@ impl Watches {
                 false
             }
             Err(ReadError::Miss) => true,
-            Err(ReadError::Fatal(fatal)) => {
-                failed = Some(fatal);
+            Err(error) => {
+                failed = Some(error.into_fatal());
                 false
             }
         });
@@ -204,22 +208,25 @@ impl Watches {
         if wanted.is_empty() {
             return Ok(());
         }
-        let events: Vec<_> = wanted.iter().map(|at| delivering.event(*at).clone()).collect();
-        let view = before.clone();
-        let read = self.readers.run(move || {
-            let previous = events.iter().map(|event| view.previous(event, Access::Disk));
-            previous.collect::<Result<Vec<_>, _>>()
-        });
-        match read.await {
-            Some(Ok(found)) => {
-                for (at, previous) in wanted.into_iter().zip(found) {
-                    delivering.set_previous(at, previous);
+        loop {
+            let events: Vec<_> = wanted.iter().map(|at| delivering.event(*at).clone()).collect();
+            let view = before.clone();
+            let read = self.readers.run(move || {
+                let previous = events.iter().map(|event| view.previous(event, Access::Disk));
+                previous.collect::<Result<Vec<_>, _>>()
+            });
+            match read.await {
+                Some(Ok(found)) => {
+                    for (at, previous) in wanted.into_iter().zip(found) {
+                        delivering.set_previous(at, previous);
+                    }
+                    return Ok(());
                 }
-                Ok(())
+                Some(Err(ReadError::Damaged(_))) => self.damage.next_round().await,
+                Some(Err(error)) => return Err(error.into_fatal()),
+                // The process is ending. Clients read the events that were not sent from another member.
+                None => std::future::pending().await,
             }
-            Some(Err(error)) => Err(error.into_fatal()),
-            // The process is ending. Clients read the events that were not sent from another member.
-            None => std::future::pending().await,
         }
     }
 
@@ -234,9 +241,15 @@ impl Watches {
             let view = self.published.view();
             let current = view.revision();
             let manner = self.manner(Access::Disk);
+            let waiting: Vec<_> = wanted.iter().map(|one| (one.watcher, one.next)).collect();
             let scan = self.readers.run(move || catch_up::scan(&view, wanted, manner));
             // Without readers, the process is ending.
             let Some(found) = scan.await else { return std::future::pending().await };
+            if matches!(found, Err(ReadError::Damaged(_))) {
+                self.hub().not_read(waiting.into_iter());
+                self.damage.next_round().await;
+                continue;
+            }
             let found = found.map_err(ReadError::into_fatal)?;
             let mut covered = Vec::with_capacity(found.len());
             for one in found {
@@ -273,7 +286,7 @@ impl Watches {
             }
             // The events are no longer in memory, so the watchers get another turn that reads from disk.
             Err(ReadError::Miss) => hub.not_read(waiting.into_iter()),
-            Err(ReadError::Fatal(fatal)) => return Err(fatal),
+            Err(error) => return Err(error.into_fatal()),
         }
         Ok(())
     }

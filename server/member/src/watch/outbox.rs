@@ -44,7 +44,7 @@ pub enum Message {
         /// The current revision.
         revision: Revision,
         /// The reason, in etcd's words; empty if the client cancelled it.
-        reason: &'static str,
+        reason: String,
     },
     /// A watch ended because the events that it needs next were compacted.
     Compacted {

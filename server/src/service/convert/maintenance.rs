@@ -157,6 +157,9 @@ mod tests {
             watches: kvd_member::watch::Counts::default(),
             pending_events: 0,
             requests: kvd_core::sessions::RequestCounts::default(),
+            damaged_blocks: 0,
+            repaired_blocks: 0,
+            lost_values: 0,
             downgrade: None,
             state_differs: std::collections::BTreeMap::new(),
         }

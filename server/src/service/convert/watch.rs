@@ -65,11 +65,9 @@ pub(crate) fn responses(
             cancel_reason: reason.to_owned(),
             ..base(WatchId::ALL, revision)
         },
-        Message::Canceled { id, revision, reason } => pb::WatchResponse {
-            canceled: true,
-            cancel_reason: reason.to_owned(),
-            ..base(id, revision)
-        },
+        Message::Canceled { id, revision, reason } => {
+            pb::WatchResponse { canceled: true, cancel_reason: reason, ..base(id, revision) }
+        }
         Message::Compacted { id, mark } => {
             pb::WatchResponse { canceled: true, compact_revision: mark.0, ..base(id, Revision(0)) }
         }

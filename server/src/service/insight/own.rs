@@ -26,7 +26,7 @@ use crate::service::figures;
 const HEAT_MARGIN: usize = 3;
 
 /// The metrics of a survey begin with one of these. None has a key, a prefix or a user in its labels.
-const SURVEYED: [&str; 24] = [
+const SURVEYED: [&str; 25] = [
     "etcd_debugging_mvcc_",
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_wal_fsync_duration_seconds",
@@ -41,6 +41,7 @@ const SURVEYED: [&str; 24] = [
     "kvd_alarm",
     "kvd_backup_",
     "kvd_compaction_blocked_seconds",
+    "kvd_damage_",
     "kvd_disk_",
     "kvd_leadership_",
     "kvd_member_",

@@ -125,7 +125,7 @@ pub fn call_off_start(root: &Path) -> io::Result<()> {
     live_state(root)?.map_or(Ok(()), |state| sled_store::forget_attempts(&state))
 }
 
-/// Whether a read has found damage in the live state, so that the next start will verify and repair it.
+/// Whether the live state has damage for which the next start will fetch a whole state.
 pub fn has_suspect_state(root: &Path) -> bool {
     live_state(root).ok().flatten().is_some_and(|state| state.join(SUSPECT).exists())
 }
@@ -138,6 +138,6 @@ fn live_state(root: &Path) -> io::Result<Option<PathBuf>> {
     Ok(parse_current(&current).map(|number| root.join(MEMBER).join(format!("state-{number}"))))
 }
 
-fn is_aside(name: &str) -> bool {
+pub(super) fn is_aside(name: &str) -> bool {
     name.starts_with("state-") && name.contains(".broken-")
 }

@@ -17,7 +17,7 @@ const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 
 /// Begins the name of a folder with the segments of a log that was set aside.
-const ASIDE: &str = "broken-";
+pub(super) const ASIDE: &str = "broken-";
 
 /// Whether a file in the folder belongs to a log.
 pub(super) fn is_of_log(name: &str) -> bool {

@@ -243,19 +243,26 @@ impl MarkerFiles {
         if !names.iter().any(|found| found == name) {
             return Ok(None);
         }
-        let damaged = || Flaw::Damaged(format!("{name} is unreadable")).found_in(&self.root);
-        let text = read_text(&*self.disk, &self.root, &path(name))?;
-        text.map(|text| without_crc(&text).and_then(parse).ok_or_else(damaged)).transpose()
+        let read = |file: &str| {
+            let damaged = || Flaw::Damaged(format!("{name} is unreadable")).found_in(&self.root);
+            let text = read_text(&*self.disk, &self.root, &path(file))?;
+            text.map(|text| without_crc(&text).and_then(parse).ok_or_else(damaged)).transpose()
+        };
+        read(name).or_else(|error| read(&copy_of(name)).ok().flatten().map(Some).ok_or(error))
     }
 
+    /// The copy counts only beside a damaged marker, because operators and earlier releases delete the marker alone.
     fn replace(&self, name: &str, text: String) -> Result<(), DataDirError> {
-        replace_text(&*self.disk, &self.root, &path(name), &with_crc(text))
+        let text = with_crc(text);
+        let replace = |file: &str| replace_text(&*self.disk, &self.root, &path(file), &text);
+        replace(&copy_of(name)).and_then(|()| replace(name))
     }
 
     /// Creates an empty marker, or removes a marker.
     fn set(&self, name: &str, exists: bool) -> Result<(), DataDirError> {
         if !exists {
             remove_file(&*self.disk, &self.root, &path(name))?;
+            remove_file(&*self.disk, &self.root, &path(&copy_of(name)))?;
         } else if let Err(error) = self.disk.open(&path(name), OpenMode::Create)
             && error.kind() != io::ErrorKind::AlreadyExists
         {
@@ -267,6 +274,10 @@ impl MarkerFiles {
 
 pub(super) fn path(name: &str) -> PathBuf {
     Path::new(MEMBER).join(name)
+}
+
+fn copy_of(name: &str) -> String {
+    format!("{name}.copy")
 }
 
 fn awaited_text(entry: LogId) -> String {

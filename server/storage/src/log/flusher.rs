@@ -176,6 +176,7 @@ impl Flusher {
                 // The unwritten frame may contain a purge. No segment may be removed before that is durable.
                 return Ok(Step::Idle);
             }
+            flusher.restore_deleted()?;
             let kept_house =
                 flusher.recycle_one()? || flusher.remove_spare()? || flusher.prepare_piece()?;
             Ok(if wrote || kept_house { Step::Worked } else { Step::Idle })
@@ -221,6 +222,8 @@ impl Flusher {
                 break;
             }
         }
+        self.shared.memory().may_lack_files = true;
+        self.restore_deleted()?;
         let full = LogError::Stopped("closed".to_owned());
         let waiting = self.stuck.take().map(|stuck| stuck.written.callbacks);
         self.stop(&full, waiting.unwrap_or_default());
@@ -265,7 +268,8 @@ impl Flusher {
         }
         let Some(needed) = self.next_bytes(idle) else { return Ok(false) };
         if self.room().is_none_or(|room| room < needed + Record::POSITION_BYTES) && needed > 0 {
-            self.starved = !self.roll(needed + Record::POSITION_BYTES)?;
+            let summary = Record::summary_bytes(&self.written);
+            self.starved = !self.roll(summary + needed + Record::POSITION_BYTES)?;
             if self.starved {
                 return Ok(false);
             }
@@ -277,6 +281,9 @@ impl Flusher {
         let (work, committed, since) = self.take_work(self.room().unwrap_or(0), idle);
         written.entries.reserve(work.len());
         let announced = self.announce(&work);
+        if committed.is_some() || work.iter().any(|work| work.bytes() > 0) {
+            Record::summary(&self.written).for_each(|record| record.write(&mut frame));
+        }
         for work in work {
             self.encode(work, &mut frame, written);
         }

@@ -3,14 +3,15 @@
 //! ```text
 //! sector   | mark 2 | header 32 | payload ...                    |  512 bytes
 //! sector   | mark 2 | payload ...                     | zeros    |  512 bytes
-//! header   version u8, 3 zeros, payload length u32, segment nonce u64, frame number u64,
-//!          crc32c of payload and padding (chained) u32, crc32c of the header so far u32
+//! header   version u8, crc32c of payload and padding (alone) u24, payload length u32, segment nonce u64,
+//!          frame number u64, the same crc32c (chained) u32, crc32c of the header so far u32
 //! ```
 //!
 //! All numbers are little-endian. A frame begins and ends at a sector boundary, so that writing one never touches an
 //! acknowledged sector. The mark is derived from the segment's nonce. It distinguishes a sector of this frame from one
 //! that still contains older data, and so a torn write from damage. The nonce also prevents a client from hiding a fake
-//! frame inside a value. Records and files are handled elsewhere.
+//! frame inside a value. The short crc verifies a frame whose predecessor is damaged; up to 0.2.0 it was zero. Records
+//! and files are handled elsewhere.
 
 use crc32c::{crc32c, crc32c_append};
 
@@ -87,6 +88,8 @@ pub(super) struct Header {
     pub(super) number: u64,
     /// Chained crc of the payload and its padding.
     pub(super) crc: u32,
+    /// The low bytes of that crc without the chain.
+    alone: [u8; 3],
 }
 
 impl Header {
@@ -104,7 +107,7 @@ impl Header {
             return Err(LogError::Unsupported { what: "frame", version: header[0] });
         }
         let (length, number, crc) = (u32_at(header, 4), u64_at(header, 16), u32_at(header, 24));
-        Ok(Some(Self { length, life, number, crc }))
+        Ok(Some(Self { length, life, number, crc, alone: [header[1], header[2], header[3]] }))
     }
 
     /// Length of the whole frame on disk.
@@ -114,6 +117,15 @@ impl Header {
 
     /// The frame's payload without marks; `None` if any bit has changed.
     pub(super) fn payload(&self, frame: &[u8], chain: u32) -> Option<Vec<u8>> {
+        self.verified(frame, |content| crc32c_append(chain, content) == self.crc)
+    }
+
+    /// The same for a frame whose predecessor's header is lost.
+    pub(super) fn payload_alone(&self, frame: &[u8]) -> Option<Vec<u8>> {
+        self.verified(frame, |content| crc32c(content).to_le_bytes()[..3] == self.alone)
+    }
+
+    fn verified(&self, frame: &[u8], is_right: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
         let mut payload = Vec::with_capacity(frame.len());
         for (at, sector) in frame.chunks(SECTOR).enumerate() {
             if sector[..MARK] != self.life.mark() {
@@ -121,7 +133,7 @@ impl Header {
             }
             payload.extend_from_slice(&sector[content_start(at)..]);
         }
-        if crc32c_append(chain, &payload) != self.crc {
+        if !is_right(&payload) {
             return None;
         }
         payload.truncate(self.length as usize);
@@ -185,14 +197,15 @@ impl FrameBuilder {
     /// Finishes the frame. Returns its bytes and the chain value that the next frame continues.
     pub(super) fn finish(mut self, number: u64, chain: u32) -> (Vec<u8>, u32) {
         self.bytes.resize(self.bytes.len().next_multiple_of(SECTOR), 0);
-        let crc = self
-            .bytes
-            .chunks(SECTOR)
-            .enumerate()
-            .fold(chain, |crc, (at, sector)| crc32c_append(crc, &sector[content_start(at)..]));
+        let (mut crc, mut alone) = (chain, 0);
+        for (at, sector) in self.bytes.chunks(SECTOR).enumerate() {
+            let content = &sector[content_start(at)..];
+            (crc, alone) = (crc32c_append(crc, content), crc32c_append(alone, content));
+        }
         let length = u32::try_from(self.payload).expect("the flusher keeps frames below 2 GiB");
         let header = &mut self.bytes[MARK..MARK + HEADER];
         header[0] = VERSION;
+        header[1..4].copy_from_slice(&alone.to_le_bytes()[..3]);
         header[4..8].copy_from_slice(&length.to_le_bytes());
         header[8..16].copy_from_slice(&self.life.nonce.to_le_bytes());
         header[16..24].copy_from_slice(&number.to_le_bytes());
@@ -236,6 +249,7 @@ mod tests {
             let header = Header::read(&bytes).unwrap().unwrap();
             assert_eq!((header.number, header.crc, header.frame_bytes()), (7, crc, bytes.len()));
             assert_eq!(header.payload(&bytes, 99).unwrap(), payload);
+            assert_eq!(header.payload_alone(&bytes).unwrap(), payload);
             assert_eq!(header.payload(&bytes, 98), None, "another chain");
         }
     }
@@ -257,7 +271,7 @@ mod tests {
         let hex: String = bytes[..40].iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             hex,
-            "1651010000000300000088776655443322110700000000000000405242155e63fb386b7664000000"
+            "165101054029030000008877665544332211070000000000000040524215c5dd9fdf6b7664000000"
         );
         assert!(bytes[37..].iter().all(|byte| *byte == 0));
     }

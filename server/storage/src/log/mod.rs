@@ -20,6 +20,7 @@ mod frame;
 mod read;
 mod record;
 mod recovery;
+mod remains;
 mod segment;
 mod stored_vote;
 mod thread;
@@ -40,6 +41,7 @@ use crate::fs::Disk;
 use contents::Contents;
 pub use error::LogError;
 pub use flusher::{Activity, Flusher, Step};
+pub use remains::Remains;
 use segment::{Folder, Segment};
 pub use stored_vote::{StoredVote, StoredVoteError};
 pub use thread::{IDLE, spawn};
@@ -59,6 +61,15 @@ pub struct LogEntry {
     pub log_id: LogId,
     /// The entry's content, opaque to the log.
     pub payload: Bytes,
+}
+
+/// An entry with the id of the one before it. All logs that have an entry agree on that, and on its content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    /// `None` for the first entry of a cluster.
+    pub previous: Option<LogId>,
+    /// The entry.
+    pub entry: LogEntry,
 }
 
 /// A vote, opaque to the log; [`VOTE_BYTES_MAX`] at most.
@@ -294,6 +305,12 @@ impl RaftLog {
         Index(beyond.map(|segment| segment.index_max).max().unwrap_or(0))
     }
 
+    /// Has the flusher write the segments again that another program has deleted.
+    pub fn restore_deleted(&self) {
+        self.shared.memory().may_lack_files = true;
+        self.shared.wake();
+    }
+
     /// Refuses further work. The production thread flushes the queue and ends.
     pub fn close(&self) {
         self.shared.memory().closing = true;
@@ -355,6 +372,8 @@ struct LogMemory {
     durable: Option<LogId>,
     stopped: Option<Failure>,
     closing: bool,
+    /// Whether the flusher is to look for segments that were deleted.
+    may_lack_files: bool,
 }
 
 /// Why the log stopped; reported to all callers.

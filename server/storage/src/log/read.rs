@@ -5,14 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_core::ids::Index;
-#[cfg(any(test, feature = "testing"))]
-use kvd_core::ids::LogId;
+use kvd_core::ids::{Index, LogId};
+use kvd_core::mutants::{Mutant, active};
 
 use super::contents::EntryLocation;
 use super::record::{ENTRY_HEAD, RECORD_HEADER, read_entry, read_header};
 use super::segment::Content;
-use super::{LogEntry, LogError, LogMemory, RaftLog};
+use super::{Link, LogEntry, LogError, LogMemory, RaftLog};
 use crate::fs::DiskFile;
 
 /// Number of entries to look up while the lock is held once.
@@ -67,6 +66,19 @@ impl RaftLog {
             }
         }
         Some(batch.entries)
+    }
+
+    /// The entry with exactly this id, if the log has it. May read from the device.
+    pub fn link(&self, id: LogId) -> Result<Option<Link>, LogError> {
+        let before = Index(id.index.0.saturating_sub(1));
+        let mut entries = self.read(before, id.index.next(), usize::MAX)?;
+        let is_it = |entry: &LogEntry| entry.log_id == id || active(Mutant::WrongEntryTaken);
+        let Some(entry) = entries.pop().filter(is_it) else { return Ok(None) };
+        let entry = LogEntry { log_id: id, ..entry };
+        let previous = entries.pop().map(|previous| previous.log_id).or(self.state().purged);
+        // The entry itself may have been purged meanwhile.
+        let follows = previous.is_none_or(|previous| previous.index == before);
+        Ok(follows.then_some(Link { previous, entry }))
     }
 
     /// For tests only: returns the id of the entry at an index, if it is in memory.
@@ -130,7 +142,10 @@ fn read_cold(cold: &Cold, batch: &mut Batch) -> Result<Option<u64>, LogError> {
     Ok(Some(index))
 }
 
-fn read_one(content: &mut Content, location: EntryLocation) -> Result<LogEntry, LogError> {
+pub(super) fn read_one(
+    content: &mut Content,
+    location: EntryLocation,
+) -> Result<LogEntry, LogError> {
     let io = |source: io::Error| LogError::Io {
         operation: "read entry of segment",
         path: format!("{:016x}.seg", location.segment).into(),

@@ -12,7 +12,7 @@ use crc32c::{crc32c, crc32c_append};
 use kvd_core::ids::{Index, LogId, MemberId, Term};
 
 use super::frame::{FrameBuilder, u32_at, u64_at};
-use super::{LogEntry, LogError, Vote};
+use super::{LogEntry, LogError, LogState, Vote};
 
 /// Length of the header in front of a record's body.
 pub(super) const RECORD_HEADER: usize = 8;
@@ -35,7 +35,7 @@ const HEAD: u8 = 6;
 pub(super) enum Record {
     /// An entry was appended.
     Entry(LogEntry),
-    /// All entries after this one were dropped.
+    /// The vote was replaced.
     Vote(Vote),
     /// Everything after this entry was dropped.
     Truncate(Option<LogId>),
@@ -86,6 +86,18 @@ impl Record {
 
     /// Limit on the length of all other records except a head.
     pub(super) const POSITION_BYTES: usize = RECORD_HEADER + 1 + LOG_ID;
+
+    /// The records with which each frame begins: they repeat where the log stands, so they change nothing. But they keep
+    /// the id of the last entry and the vote apart from the frames that brought them, which may be damaged one day.
+    pub(super) fn summary(log: &LogState) -> impl Iterator<Item = Self> + use<> {
+        let (vote, purged) = (log.vote.clone().map(Self::Vote), log.purged.map(Self::Purge));
+        [Self::Truncate(log.last)].into_iter().chain(vote).chain(purged)
+    }
+
+    /// Limit on the length of these records.
+    pub(super) fn summary_bytes(log: &LogState) -> usize {
+        2 * Self::POSITION_BYTES + log.vote.as_ref().map_or(0, Self::vote_bytes)
+    }
 
     /// Appends the record to a frame.
     pub(super) fn write(&self, frame: &mut FrameBuilder) {

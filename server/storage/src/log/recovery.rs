@@ -16,7 +16,7 @@
 //! Then the last frame, the only one that can be affected, is rewritten in place with the same bytes and synced. Only
 //! then does the log report its contents.
 
-mod tear;
+pub(super) mod tear;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Condvar, Mutex};
@@ -59,6 +59,7 @@ pub(super) fn open(folder: Folder, options: Options) -> Result<Flusher, LogError
         committed_unsaved: false,
         stopped: None,
         closing: false,
+        may_lack_files: false,
     };
     let hooks = Mutex::new(Hooks::default());
     let shared = Arc::new(Shared { memory: Mutex::new(memory), hooks, queued: Condvar::new() });
@@ -155,7 +156,7 @@ impl LogFiles {
 }
 
 /// The head of a segment, perhaps of an earlier life; `None` if the file was never used.
-fn read_head(seq: u64, start: &[u8]) -> Result<Option<(Header, SegmentHead)>, LogError> {
+pub(super) fn read_head(seq: u64, start: &[u8]) -> Result<Option<(Header, SegmentHead)>, LogError> {
     let (sector, behind) = start.split_at(SECTOR);
     if is_old(sector, None) {
         // Frames follow every head that was ever written, so this head was erased.

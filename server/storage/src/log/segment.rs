@@ -131,6 +131,15 @@ pub(super) fn fill(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Copies a file, durably.
+pub(super) fn copy_all(from: &Arc<dyn DiskFile>, to: &dyn DiskFile) -> io::Result<()> {
+    let mut window = Window::new(Arc::clone(from), CHUNK);
+    for at in (0..from.len()?).step_by(CHUNK) {
+        to.write_all_at(window.get(at, CHUNK)?, at)?;
+    }
+    to.sync_data()
+}
+
 /// The number in a segment's name; `None` for other files.
 pub(super) fn seq_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".seg")?;

@@ -5,8 +5,10 @@
 //! bit destroyed the newest meta, the previous checkpoint would silently come back.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write};
+use std::io::{self, Write};
 use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +19,7 @@ use crc32c::crc32c;
 use kvd_core::checkpoint::StoreError;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
+use super::flips::{self, SEGMENT_BYTES};
 use super::pace::Pace;
 use super::{failed, refused};
 
@@ -29,9 +32,6 @@ const DATA: &str = "db";
 /// Bytes of a file that are freed at once. A sync of the log may have to wait for it; twice as many bytes took ten
 /// milliseconds when measured.
 const LET_GO_BYTES: u64 = 2 << 20;
-
-/// Number of bytes read at once.
-const READ_BYTES: usize = 1 << 20;
 
 /// The files of one store.
 pub(crate) struct Device {
@@ -60,6 +60,11 @@ impl Device {
     /// Bytes of the data.
     pub(crate) fn bytes(&self) -> io::Result<u64> {
         Ok(self.data.metadata()?.len())
+    }
+
+    /// Whether another program has deleted the data, which stays readable only as long as it is open.
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.data.metadata().is_ok_and(|file| file.nlink() == 0)
     }
 
     /// Allocates room behind the data for writes of so many bytes, so that a full device fails this call and not one of
@@ -179,29 +184,56 @@ fn witness_text(sequence: u64) -> String {
 
 /// Reads every file of a store before it is opened. sled treats unreadable data as the end of its log, and overwrites
 /// what follows. So the device must first prove that it can return everything. The data is cached afterwards.
+///
+/// It also corrects flipped bits in the data, and deletes damaged files that sled can do without.
 pub(crate) fn read_through(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if !path.is_file() {
-            continue;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name == DATA {
+            correct_data(&path)?;
+        } else if path.is_file() && is_damaged_shortcut(&name, &fs::read(&path)?) {
+            fs::remove_file(&path)?;
         }
-        // If the data is not cached, two threads take little more than half the time.
-        let middle = path.metadata()?.len() / 2;
-        thread::scope(|scope| {
-            let first =
-                thread::Builder::new().spawn_scoped(scope, || read_part(&path, 0, middle))?;
-            read_part(&path, middle, u64::MAX)?;
-            first.join().unwrap_or_else(|panic| resume_unwind(panic))
-        })?;
     }
     Ok(())
 }
 
-fn read_part(path: &Path, from: u64, bytes_max: u64) -> io::Result<()> {
-    let mut file = File::open(path)?;
-    file.seek(SeekFrom::Start(from))?;
-    let mut part = BufReader::with_capacity(READ_BYTES, file.take(bytes_max));
-    io::copy(&mut part, &mut io::sink()).map(drop)
+/// Whether this is sled's configuration or a snapshot of its page table, with a wrong checksum. It derives both again.
+fn is_damaged_shortcut(name: &str, bytes: &[u8]) -> bool {
+    let trailer = match name {
+        "conf" => 4,
+        _ if name.starts_with("snap.") && !name.ends_with(".generating") => 12,
+        _ => return false,
+    };
+    let body = bytes.len().checked_sub(trailer).map(|length| &bytes[..length]);
+    body.is_none_or(|body| !bytes.ends_with(&crc32fast::hash(body).to_le_bytes()))
+}
+
+fn correct_data(path: &Path) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let length = file.metadata()?.len();
+    let correct = |segments: Range<u64>| {
+        let mut segment = Vec::new();
+        for begin in segments.map(|number| number * SEGMENT_BYTES as u64) {
+            let left = usize::try_from(length - begin).unwrap_or(usize::MAX);
+            segment.resize(SEGMENT_BYTES.min(left), 0);
+            file.read_exact_at(&mut segment, begin)?;
+            for at in flips::correct(&mut segment) {
+                let offset = begin + at as u64;
+                file.write_all_at(&segment[at..=at], offset)?;
+                tracing::warn!(file = %path.display(), offset, "corrected a flipped bit");
+            }
+        }
+        Ok(())
+    };
+    // If the data is not cached, two threads take little more than half the time.
+    let segments = length.div_ceil(SEGMENT_BYTES as u64);
+    thread::scope(|scope| {
+        let first = thread::Builder::new().spawn_scoped(scope, || correct(0..segments / 2))?;
+        correct(segments / 2..segments)?;
+        first.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
 }
 
 /// Shortens a file little by little: a file system that frees gigabytes at once delays the log's syncs, most of all if it

@@ -202,6 +202,7 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
         garbage: AtomicU64::new(0),
         is_compacted: AtomicBool::new(false),
         unfinished: AtomicBool::new(false),
+        is_deleted: AtomicBool::new(false),
         failed: AtomicBool::new(false),
     })
 }

@@ -12,6 +12,7 @@
 //! are split while they are empty, then hold eight items, and each value is written once.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -65,6 +66,8 @@ pub(super) struct Shard {
     pub(super) device: Device,
     /// Shared by reads, because they too may make sled write.
     reads: RwLock<()>,
+    /// Whether its live blocks should move to another shard. sled would not open the part after the damage again.
+    pub(super) is_damaged: AtomicBool,
 }
 
 impl Shard {
@@ -85,7 +88,8 @@ impl Shard {
         for parent in dir.ancestors().skip(1).take(2) {
             std::fs::File::open(parent).and_then(|it| it.sync_all()).map_err(failed)?;
         }
-        Ok(Self { dir: dir.to_owned(), tree, device, reads: RwLock::new(()) })
+        let (reads, is_damaged) = (RwLock::new(()), AtomicBool::new(false));
+        Ok(Self { dir: dir.to_owned(), tree, device, reads, is_damaged })
     }
 
     /// All blocks up to this end, dead or alive.
@@ -107,7 +111,13 @@ impl Shard {
     /// Reads a block. `page` is the page of the last read, so that neighbours cost less.
     pub(super) fn block(&self, entry: Entry, page: &mut Option<u32>) -> Result<Bytes, StoreError> {
         let _reads = self.reads.read().unwrap_or_else(PoisonError::into_inner);
-        self.record(entry.item, entry.len as usize, page).map(Bytes::from)
+        self.noting(self.record(entry.item, entry.len as usize, page).map(Bytes::from))
+    }
+
+    /// Notes if a step has met damage.
+    pub(super) fn noting<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        self.is_damaged.fetch_or(matches!(result, Err(StoreError::Corrupt(_))), Ordering::Relaxed);
+        result
     }
 
     /// Writes blocks after this end, durably, and returns the new end with their entries. They count once a row has

@@ -175,6 +175,21 @@ impl ShardedStore {
         Ok((head.size_bytes()?, head.meta()?.map_or(0, |meta| meta.blocks)))
     }
 
+    /// Notes the parts as damaged whose files were deleted, so that they are copied. Returns whether there are any.
+    pub fn note_deleted_files(&self) -> bool {
+        let (head, shards) = (self.head(), self.all_shards());
+        let shards = shards.iter().map(|shard| (&shard.device, &shard.is_damaged));
+        let parts = shards.chain([(&head.device, &head.is_deleted)]);
+        // An operator who deletes the whole directory means it.
+        let deleted = parts.filter(|(device, _)| device.is_deleted() && self.dir().exists());
+        deleted.inspect(|(_, flag)| flag.store(true, Ordering::Relaxed)).count() > 0
+    }
+
+    /// Whether the head's file was deleted.
+    pub fn lacks_head(&self) -> bool {
+        self.head().is_deleted.load(Ordering::Relaxed)
+    }
+
     /// Where a block of this store is, and its bytes if it is in a shard.
     pub fn part_of(&self, id: BlockId) -> (Part, u64) {
         let found = self.parts().shards.locate(id).map(|(number, _, entry)| (number, entry.len));

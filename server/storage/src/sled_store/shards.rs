@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::{Buf as _, Bytes};
 use kvd_core::checkpoint::{BlockId, StoreError};
@@ -39,6 +40,8 @@ pub struct ShardUse {
     pub bytes: u64,
     /// Bytes of those that were not freed.
     pub live_bytes: u64,
+    /// Whether a part of it cannot be read.
+    pub is_damaged: bool,
 }
 
 /// The content of a shard's rows.
@@ -222,10 +225,11 @@ impl Shards {
     }
 
     pub(super) fn uses(&self) -> Vec<ShardUse> {
-        let of = |(number, Named { bytes, live_bytes, .. }, _): &(u64, Named, _)| ShardUse {
+        let of = |(number, Named { bytes, live_bytes, shard, .. }, _): &(u64, Named, _)| ShardUse {
             number: *number,
             bytes: *bytes,
             live_bytes: *live_bytes,
+            is_damaged: shard.is_damaged.load(Ordering::Relaxed),
         };
         self.all.iter().map(of).collect()
     }

@@ -134,6 +134,12 @@ impl Catalog {
         Some((&staged.file, staged.entries[at].span))
     }
 
+    /// The live blocks of these files, in order.
+    pub(super) fn blocks_in(&self, files: &[u64]) -> Vec<BlockId> {
+        let places = self.places.iter().filter(|(_, place)| files.contains(&place.file));
+        places.map(|(id, _)| *id).collect()
+    }
+
     pub(super) fn in_use(&self) -> impl Iterator<Item = &Arc<ValueFile>> {
         self.files.values().map(|named| &named.file).chain(self.staged.iter().map(|it| &it.file))
     }

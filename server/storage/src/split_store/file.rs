@@ -7,11 +7,14 @@
 //! outlines, index   offset 4 | length 4 | crc32c 4
 //! ```
 //! All numbers are big-endian. The row has the checksums, so another file cannot pass for this one. Each block has a
-//! checksum of its own.
+//! checksum of its own. Outlines and index only repeat what the blocks say, so they can be derived again.
+
+mod keys;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use crc32c::crc32c;
@@ -93,6 +96,8 @@ pub(super) struct ValueFile {
     handle: Arc<dyn DiskFile>,
     outlines: Section,
     index: Section,
+    /// Whether its live blocks should move to another file.
+    is_damaged: AtomicBool,
 }
 
 impl ValueFile {
@@ -131,7 +136,7 @@ impl ValueFile {
                 io::ErrorKind::NotFound => corrupt(number, "is missing"),
                 _ => unreadable(number, &error),
             })?;
-        let file = Self { number, handle, outlines, index };
+        let file = Self { number, handle, outlines, index, is_damaged: AtomicBool::new(false) };
         Ok(Indexed { entries: file.entries()?, file: Arc::new(file), dead })
     }
 
@@ -159,8 +164,19 @@ impl ValueFile {
         self.outlines.span.offset.into()
     }
 
-    pub(super) fn entries(&self) -> Result<Vec<Entry>, StoreError> {
-        let index = self.section(self.index)?;
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_damage(&self) {
+        self.is_damaged.store(true, Ordering::Relaxed);
+    }
+
+    fn entries(&self) -> Result<Vec<Entry>, StoreError> {
+        let index = match self.section(self.index) {
+            Err(error @ StoreError::Corrupt(_)) => return self.derive_entries()?.ok_or(error),
+            index => index?,
+        };
         let entry = |mut bytes: &[u8]| {
             let first = ChangeId { main: Revision(bytes.get_i64()), sub: bytes.get_u32() };
             let id = BlockId { first, sequence: bytes.get_u64() };
@@ -172,7 +188,11 @@ impl ValueFile {
 
     /// The outlines of the blocks that are alive, in order of their ids.
     pub(super) fn outlines(&self, dead: &Dead) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
-        let (mut rest, mut outlines) = (self.section(self.outlines)?, Vec::new());
+        let mut rest = match self.section(self.outlines) {
+            Err(error @ StoreError::Corrupt(_)) => return self.derive_outlines(dead)?.ok_or(error),
+            section => section?,
+        };
+        let mut outlines = Vec::new();
         for (at, entry) in self.entries()?.into_iter().enumerate() {
             let outline = rest.split_to(rest.len().min(entry.outline_len as usize));
             if !dead.contains(at) {
@@ -183,11 +203,11 @@ impl ValueFile {
     }
 
     fn section(&self, Section { span, crc }: Section) -> Result<Bytes, StoreError> {
-        let bytes = self.read(span)?;
-        if crc32c(&bytes) != crc {
-            return Err(corrupt(self.number, "has damaged keys"));
-        }
-        Ok(bytes.into())
+        let read = self.read(span).and_then(|bytes| match crc32c(&bytes) == crc {
+            true => Ok(bytes.into()),
+            false => Err(corrupt(self.number, "has damaged keys")),
+        });
+        read.inspect_err(|_| self.note_damage())
     }
 
     fn read(&self, span: Span) -> Result<Vec<u8>, StoreError> {
@@ -267,7 +287,8 @@ impl Output {
         let outlines = Section { span: self.append(&outlines)?, crc: crc32c(&outlines) };
         let index = Section { span: self.append(&index)?, crc: crc32c(&index) };
         self.flush()?;
-        let file = Arc::new(ValueFile { number, handle: self.handle, outlines, index });
+        let (handle, is_damaged) = (self.handle, AtomicBool::new(false));
+        let file = Arc::new(ValueFile { number, handle, outlines, index, is_damaged });
         Ok(Indexed { file, dead: Dead(vec![0; entries.len().div_ceil(8)]), entries })
     }
 

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore as _, StoreError};
+use kvd_core::mvcc::LargeBlock;
 
 use super::catalog::Named;
 use super::{SplitStore, failed, file};
@@ -39,10 +40,16 @@ impl Effort {
     /// For a large volume. Freeing a byte copies at most three.
     pub const USUAL: Self = Self { plan: Plan::AMPLE, room_bytes: u64::MAX, dead_one_in: 4 };
 
+    /// Whether no dead byte may stay, because it may be part of a secret.
+    #[must_use]
+    pub fn is_complete(self) -> bool {
+        self.dead_one_in == u64::MAX
+    }
+
     /// Whether a part with so many bytes, in all and alive, has enough garbage.
     #[must_use]
     pub fn is_sparse(self, bytes: u64, live_bytes: u64) -> bool {
-        self.dead_one_in * bytes.saturating_sub(live_bytes) >= bytes
+        self.dead_one_in.saturating_mul(bytes.saturating_sub(live_bytes)) >= bytes
     }
 }
 
@@ -52,10 +59,11 @@ impl SplitStore {
         if self.catalog().staged.is_some() {
             return Ok(true);
         }
-        let merged = self.blocks_to_merge(effort).and_then(|blocks| self.write(blocks));
-        if matches!(merged, Err(StoreError::Corrupt(_))) {
-            self.set_suspect(true)?;
-        }
+        let ids = self.blocks_to_merge(effort);
+        let merged = match self.read_whole(&ids).and_then(|blocks| self.write(blocks)) {
+            Err(StoreError::Corrupt(_)) => self.write(self.read_intact(&ids)?),
+            merged => merged,
+        };
         let Some(merged) = merged? else { return Ok(false) };
         let _writer = self.writer();
         self.catalog_mut().staged = Some(merged);
@@ -87,30 +95,45 @@ impl SplitStore {
         Ok(true)
     }
 
-    fn blocks_to_merge(&self, effort: Effort) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
+    /// The blocks that are still there, unverified.
+    fn read_whole(&self, ids: &[BlockId]) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
+        let read = ids.iter().zip(self.some_blocks(ids)?);
+        Ok(read.filter_map(|(id, block)| Some((*id, block?))).collect())
+    }
+
+    /// The same without the damaged blocks, which are noted. They stay where they are until they are replaced.
+    fn read_intact(&self, ids: &[BlockId]) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
+        let mut blocks = Vec::new();
+        for &id in ids {
+            match self.block(id) {
+                Ok(Some(block)) if LargeBlock::read(id, block.clone()).is_ok() => {
+                    blocks.push((id, block));
+                }
+                Ok(None) => {}
+                Ok(Some(_)) | Err(StoreError::Corrupt(_)) => {
+                    self.damaged.lock().unwrap_or_else(PoisonError::into_inner).push(id);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(blocks)
+    }
+
+    fn blocks_to_merge(&self, effort: Effort) -> Vec<BlockId> {
         let catalog = self.catalog();
         // Outlines can take nearly as much space as blocks that compress well, so they count in proportion.
         let sizes = catalog.files.iter().map(|(number, Named { file, live_bytes, .. })| Size {
             number: *number,
             bytes: file.bytes(),
             live: file.bytes() * live_bytes / file.block_bytes().max(1),
+            is_damaged: file.is_damaged(),
         });
         let chosen = choose(sizes.collect(), effort);
-        let files: Vec<Named> = chosen.iter().map(|number| catalog.files[number].clone()).collect();
-        let converts = files.is_empty() && self.converts.load(Ordering::Relaxed);
-        let inside = catalog.inside.iter().map(|(id, bytes)| (*id, *bytes));
-        let inside = if converts { fitting(inside, effort) } else { Vec::new() };
-        drop(catalog);
-
-        let read = inside.iter().zip(self.inner.some_blocks(&inside)?);
-        let mut blocks: Vec<_> = read.filter_map(|(id, block)| Some((*id, block?))).collect();
-        for Named { file, dead, .. } in files {
-            let live =
-                file.entries()?.into_iter().enumerate().filter(|(at, _)| !dead.contains(*at));
-            let wanted = live.map(|(_, entry)| (Arc::clone(&file), entry.span, entry.id));
-            file::read_all(wanted.collect(), |id, block| blocks.push((id, block)))?;
+        if !chosen.is_empty() {
+            return catalog.blocks_in(&chosen);
         }
-        Ok(blocks)
+        let inside = catalog.inside.iter().map(|(id, bytes)| (*id, *bytes));
+        if self.converts.load(Ordering::Relaxed) { fitting(inside, effort) } else { Vec::new() }
     }
 }
 
@@ -120,13 +143,14 @@ struct Size {
     number: u64,
     bytes: u64,
     live: u64,
+    is_damaged: bool,
 }
 
 /// The files to merge next.
 fn choose(mut files: Vec<Size>, effort: Effort) -> Vec<u64> {
     // If space is short, the cheapest copies make room for the others.
     files.sort_by_key(|file| file.live);
-    let sparse = files.iter().filter(|file| effort.is_sparse(file.bytes, file.live));
+    let sparse = files.iter().filter(|it| it.is_damaged || effort.is_sparse(it.bytes, it.live));
     let sparse = fitting(sparse.map(|file| (file.number, file.live)), effort);
     if !sparse.is_empty() {
         return sparse;
@@ -162,6 +186,7 @@ mod tests {
             number,
             bytes: bytes << 10,
             live: live << 10,
+            is_damaged: false,
         };
         choose(
             (0..).zip(files).map(size).collect(),

@@ -156,17 +156,20 @@ fn flip(bytes: &[u8], place: usize) -> Vec<u8> {
 }
 
 #[test]
-fn no_flipped_bit_in_a_killed_store_loses_anything_silently() {
-    let (sound, refused) = damage_everywhere(End::Killed, FLIPS, flip, "flipped bit");
-    assert!(sound + refused >= FLIPS);
-    assert!(refused > 0);
+fn each_flipped_bit_is_corrected() {
+    for end in [End::Killed, End::Closed] {
+        let (sound, refused) = damage_everywhere(end, FLIPS / 2, flip, "flipped bit");
+        assert!(sound >= FLIPS / 2 && refused == 0);
+    }
 }
 
 #[test]
-fn no_flipped_bit_in_a_closed_store_loses_anything_silently() {
-    let (sound, refused) = damage_everywhere(End::Closed, FLIPS, flip, "flipped bit");
-    assert!(sound + refused >= FLIPS);
-    assert!(refused > 0);
+fn no_changed_byte_loses_anything_silently() {
+    let change = |bytes: &[u8], at: usize| [&bytes[..at], &[!bytes[at]], &bytes[at + 1..]].concat();
+    for end in [End::Killed, End::Closed] {
+        let (sound, refused) = damage_everywhere(end, FLIPS / 2, change, "changed byte");
+        assert!(sound + refused >= FLIPS / 2 && refused > 0);
+    }
 }
 
 #[test]

@@ -62,6 +62,10 @@ pub struct Figures {
     pub request_answers: Gauge,
     /// Seconds that compaction has waited for a reader.
     pub compaction_blocked_seconds: Gauge,
+    /// Blocks that are known to be damaged on this member.
+    pub damaged_blocks: Gauge,
+    /// Values of which no copy is left.
+    pub lost_values: Gauge,
     /// Resident memory of the process in bytes.
     pub resident_bytes: Gauge,
     /// Virtual memory of the process in bytes.
@@ -75,6 +79,7 @@ pub struct Figures {
     pub(super) leader_changes: Counter,
     pub(super) proposals_failed: Counter,
     pub(super) snapshot_sent_bytes: Counter,
+    pub(super) repaired_blocks: Counter,
     pub(super) cpu_seconds: Counter<f64, AtomicU64>,
 }
 
@@ -92,6 +97,11 @@ impl Figures {
     /// Bytes of snapshots sent to other members since start.
     pub fn set_snapshot_sent_bytes(&self, bytes: u64) {
         self.snapshot_sent_bytes.inner().store(bytes, Ordering::Relaxed);
+    }
+
+    /// Damaged blocks that were repaired since start.
+    pub fn set_repaired_blocks(&self, blocks: u64) {
+        self.repaired_blocks.inner().store(blocks, Ordering::Relaxed);
     }
 
     /// Processor time of the process in seconds.

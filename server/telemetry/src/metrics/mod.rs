@@ -213,6 +213,12 @@ impl Metrics {
         registry.register("etcd_server_proposals_failed", "Proposals that failed", failed);
         let sent = self.figures.snapshot_sent_bytes.clone();
         registry.register("kvd_snapshot_sent_bytes", "Bytes of snapshots sent to members", sent);
+        let repaired = self.figures.repaired_blocks.clone();
+        registry.register(
+            "kvd_damage_repaired_blocks",
+            "Damaged blocks that were repaired",
+            repaired,
+        );
     }
 
     fn register_room(&mut self) {
@@ -268,6 +274,16 @@ impl Metrics {
                 "kvd_compaction_blocked_seconds",
                 "Seconds for which compaction has waited for a reader of old revisions",
                 &self.figures.compaction_blocked_seconds,
+            ),
+            (
+                "kvd_damage_blocks",
+                "Stored blocks that are known to be damaged, and not repaired yet",
+                &self.figures.damaged_blocks,
+            ),
+            (
+                "kvd_damage_lost_values",
+                "Values of which no copy is left, until they are compacted",
+                &self.figures.lost_values,
             ),
             (
                 "kvd_request_sessions",

@@ -9,7 +9,8 @@ use std::time::Duration;
 use kvd_core::checkpoint::mem::Fault;
 use kvd_member::stores::mem::MemStores;
 use kvd_storage::datadir::MarkerFiles;
-use kvd_storage::fs::{Disk as _, Lie, Operation, SimDisk};
+use kvd_storage::fs::{Disk as _, Lie, OpenMode, Operation, SimDisk};
+use kvd_storage::split_store::FOLDER;
 
 use super::{DATA_DIR, Machine};
 use crate::net::NAMES;
@@ -36,6 +37,14 @@ pub enum Part {
 pub struct Image {
     disk: SimDisk,
     stores: MemStores,
+}
+
+impl Image {
+    /// An image that shares nothing with this one.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self { disk: self.disk.crash(0), stores: self.stores.crash() }
+    }
 }
 
 impl std::fmt::Debug for Image {
@@ -129,6 +138,32 @@ impl Machine {
     /// The same in the newest part of its log.
     pub fn rot_newest(&self, seed: u64) -> bool {
         self.state().disk.rot_newest(SEGMENTS, seed).is_some()
+    }
+
+    /// Flips a bit of this text in its log; false if it is not there.
+    pub fn rot_entry(&self, text: &str) -> bool {
+        flip_text(&self.state().disk, WAL, text)
+    }
+
+    /// The same in its files of values.
+    pub fn rot_value(&self, text: &str) -> bool {
+        flip_text(&self.state().stores.disk(), FOLDER, text)
+    }
+
+    /// Whether it has given a log up.
+    #[must_use]
+    pub fn has_log_aside(&self) -> bool {
+        let names = self.state().disk.list(Path::new(WAL)).unwrap_or_default();
+        names.iter().any(|name| name.starts_with("broken-"))
+    }
+
+    /// All segments of the log are emptied. Its host must not run.
+    pub fn empty_log(&self) {
+        let disk = self.state().disk.clone();
+        let names = disk.list(Path::new(WAL)).unwrap_or_default();
+        for name in names.iter().filter(|name| name.ends_with(SEGMENTS)) {
+            disk.truncate(&Path::new(WAL).join(name), 0).expect("it was just listed");
+        }
     }
 
     /// The folder of the log is deleted; false if the member has not served yet, because it would look like a new one.
@@ -232,4 +267,17 @@ impl Machine {
         state.node = Weak::new();
         state.log = None;
     }
+}
+
+/// Flips a bit of a text in each file of a folder that has it.
+fn flip_text(disk: &SimDisk, folder: &str, text: &str) -> bool {
+    let flip = |name: &String| {
+        let path = Path::new(folder).join(name);
+        let file = disk.open(&path, OpenMode::Read).ok()?;
+        let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
+        file.read_at(&mut bytes, 0).ok()?;
+        let at = bytes.windows(text.len()).position(|it| it == text.as_bytes())?;
+        disk.flip_bit(&path, 8 * at as u64).ok()
+    };
+    disk.list(folder.as_ref()).unwrap_or_default().iter().filter_map(flip).count() > 0
 }

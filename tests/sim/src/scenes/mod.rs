@@ -18,8 +18,10 @@ mod diverged;
 mod fair;
 mod full_disk;
 mod handover;
+mod holes;
 mod leader;
 mod members;
+mod patterns;
 mod quota;
 mod reads;
 mod repair;
@@ -36,8 +38,10 @@ pub(crate) fn all() -> impl Iterator<Item = (String, fn())> {
         ("fair", fair::SCENES),
         ("full_disk", full_disk::SCENES),
         ("handover", handover::SCENES),
+        ("holes", holes::SCENES),
         ("leader", leader::SCENES),
         ("members", members::SCENES),
+        ("patterns", patterns::SCENES),
         ("quota", quota::SCENES),
         ("reads", reads::SCENES),
         ("repair", repair::SCENES),

@@ -30,7 +30,7 @@ fn three(seed: u64) -> (Scene, [usize; 3]) {
 /// Ends a member, and starts it with a damaged log.
 fn damage(scene: &mut Scene, member: usize) {
     scene.end(member, None);
-    assert!(scene.machines[member].cut_log());
+    scene.machines[member].empty_log();
     scene.start(member);
 }
 

@@ -68,7 +68,7 @@ impl Scene {
 
     /// The same with steps of this many milliseconds, for scenes in which much time passes and little happens.
     pub(super) fn with_tick(seed: u64, tick_ms: u64) -> Self {
-        let mut scene = Self::prepare(seed, tick_ms);
+        let mut scene = Self::prepare(seed, tick_ms, FLAGS);
         scene.until("all serve", |machines| machines.iter().all(serves));
         scene.write_some();
         scene
@@ -76,13 +76,21 @@ impl Scene {
 
     /// The same, but this member is not started.
     pub(super) fn without(seed: u64, late: usize) -> Self {
-        let mut scene = Self::prepare(seed, 5);
+        let mut scene = Self::prepare(seed, 5, FLAGS);
         scene.sim.crash(NAMES[late]);
         scene.write_some();
         scene
     }
 
-    fn prepare(seed: u64, tick_ms: u64) -> Self {
+    /// Three members that make no checkpoint for a while, and no client.
+    pub(super) fn without_checkpoints(seed: u64) -> Self {
+        let mut scene = Self::prepare(seed, 5, Flags { snapshot_count: 10_000, ..FLAGS });
+        scene.pause(true);
+        scene.until("all serve", |machines| machines.iter().all(serves));
+        scene
+    }
+
+    fn prepare(seed: u64, tick_ms: u64, flags: Flags) -> Self {
         let mut sim = Builder::new()
             .rng_seed(seed)
             .enable_random_order()
@@ -93,7 +101,7 @@ impl Scene {
             .simulation_duration(Duration::from_secs(3600))
             .build();
         let machines: Vec<Machine> = (0..NAMES.len())
-            .map(|index| Machine::new(index, FLAGS, Gained::default(), seed + 100))
+            .map(|index| Machine::new(index, flags, Gained::default(), seed + 100))
             .collect();
         machines.iter().for_each(|machine| machine.start_in(&mut sim));
         let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));

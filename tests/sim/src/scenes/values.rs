@@ -17,7 +17,7 @@ use kvd_core::ids::{ChangeId, LeaseId, LogId};
 use kvd_core::outcome::Fatal;
 use kvd_core::range::KeyRange;
 use kvd_core::state::{CompactProgress, Options, State};
-use kvd_core::view::{Access, ReadError};
+use kvd_core::view::{Access, Hole, PeerCopy, ReadError};
 use kvd_kit::settings;
 use kvd_storage::fs::{Disk as _, Operation, SimDisk};
 use kvd_storage::split_store::{Effort, FOLDER, SplitStore};
@@ -26,7 +26,9 @@ use rand::{RngExt as _, SeedableRng as _};
 
 scenes![
     power_cuts_and_full_disks_lose_no_value,
-    a_flipped_bit_is_never_served_and_the_next_start_refuses_it,
+    a_flipped_bit_costs_at_most_one_copy_from_another_member,
+    a_copy_with_another_hash_is_refused,
+    a_lost_value_keeps_its_hash_and_costs_no_other,
     a_state_is_kept_if_its_damage_has_passed,
     a_lost_cut_or_exchanged_file_is_refused_at_the_start,
     freeing_space_copies_only_the_file_with_garbage,
@@ -244,30 +246,92 @@ fn power_cuts_and_full_disks_lose_no_value() {
     }
 }
 
-fn a_flipped_bit_is_never_served_and_the_next_start_refuses_it() {
+/// Opens a copy of the member with a flipped bit in this byte of its first file.
+fn with_flipped_bit(whole: &Member, byte: u64) -> Member {
+    let disk = whole.disk.crash(0);
+    disk.flip_bit(&Path::new(FOLDER).join("1"), 8 * byte + byte % 8).unwrap();
+    Member::open(disk, whole.inner.crash(), whole.log.clone())
+        .expect("one bit keeps it from starting")
+}
+
+/// The only damaged block, once a read has met it.
+fn hole(member: &Member) -> Hole {
+    assert!(matches!(member.content(), Err(ReadError::Damaged(_))), "damage is served");
+    let [hole] = member.state.view().holes(ChangeId::default()).unwrap().try_into().unwrap();
+    hole
+}
+
+fn offer(hole: &mut Hole, from: &Member) -> bool {
+    let PeerCopy::Whole(bytes) = from.state.view().copy(hole.first()).unwrap() else { panic!() };
+    hole.offer(hole.first(), bytes)
+}
+
+fn a_flipped_bit_costs_at_most_one_copy_from_another_member() {
     let whole = Member::with_files(1);
-    let path = Path::new(FOLDER).join("1");
     let (bytes, values) = (whole.bytes_on_disk(), whole.store.usage().live_bytes);
     for byte in (0..values).step_by(499).chain((values..bytes).step_by(7)) {
-        let disk = whole.disk.crash(0);
-        disk.flip_bit(&path, 8 * byte + byte % 8).unwrap();
-        let mut opened = Member::open(disk, whole.inner.crash(), Vec::new());
+        let mut member = with_flipped_bit(&whole, byte);
         if byte < values {
-            let member = opened.expect("a start reads no values");
-            assert!(member.content().is_err(), "byte {byte}");
-            opened = member.after_power_cut(byte);
+            let mut hole = hole(&member);
+            assert!(offer(&mut hole, &whole) && hole.is_filled(), "byte {byte}");
+            member.state.fill(hole).unwrap();
         }
-        assert!(matches!(opened, Err(Fatal::Store(_))), "a start accepts the damaged byte {byte}");
+        member.assert_whole();
+        member.settle().unwrap();
+        member.after_power_cut(byte).unwrap().assert_whole();
+        let names = member.disk.list(FOLDER.as_ref()).unwrap();
+        assert!(byte < values || names == ["2"], "a file with damaged keys stays");
     }
 }
 
+/// The other member has applied another value of the same length, also where it is overwritten since.
+fn a_copy_with_another_hash_is_refused() {
+    let (mut whole, mut wrong) = (Member::with_files(1), Member::new());
+    wrong.apply(put(0, noise(99)));
+    for _ in 0..2 {
+        let mut hole = hole(&with_flipped_bit(&whole, 99));
+        assert!(!offer(&mut hole, &wrong), "a wrong copy was taken");
+        assert!(offer(&mut hole, &whole));
+        whole.apply(put(0, b"new".to_vec()));
+    }
+}
+
+fn a_lost_value_keeps_its_hash_and_costs_no_other() {
+    let mut whole = Member::with_files(1);
+    let mut member = with_flipped_bit(&whole, 99);
+    let declare = Command::DeclareLost(
+        hole(&member).stubs().map(|it| (it.change, it.bytes.clone())).collect(),
+    );
+    [&mut member, &mut whole].into_iter().for_each(|it| it.apply(declare.clone()));
+    let [filled] = member.state.view().holes(ChangeId::default()).unwrap().try_into().unwrap();
+    member.state.fill(filled).unwrap();
+    member.settle().unwrap();
+    let mut member = member.after_power_cut(0).unwrap();
+    let hashes = |it: &Member| (it.state.hash(), it.state.view().hash_kv(0, Access::Disk).unwrap());
+    assert_eq!(hashes(&member), hashes(&whole));
+    for it in [&member, &whole] {
+        let get = |number| {
+            it.state.view().range(&RangeQuery::latest(KeyRange::Key(key(number))), Access::Disk)
+        };
+        assert!(matches!(get(0), Err(ReadError::Lost(lost)) if lost.key == key(0)));
+        assert!((1..16).all(|number| get(number).is_ok()));
+        it.state.check().unwrap();
+    }
+    for it in [&mut member, &mut whole] {
+        it.apply(delete(0));
+        it.compact();
+        assert_eq!(it.state.view().lost_count(), 0);
+    }
+    assert!(member.content().unwrap() == whole.content().unwrap());
+}
+
+/// A bit may also flip on its way from the device.
 fn a_state_is_kept_if_its_damage_has_passed() {
     let (member, path) = (Member::with_files(1), Path::new(FOLDER).join("1"));
     member.disk.flip_bit(&path, 999).unwrap();
-    assert!(member.content().is_err() && member.store.is_suspect());
+    assert!(member.content().is_err() && member.state.view().damaged_count() == 1);
     member.disk.flip_bit(&path, 999).unwrap();
-    let member = member.after_power_cut(0).unwrap();
-    assert!(!member.store.is_suspect());
+    assert!(member.state.view().holes(ChangeId::default()).unwrap().is_empty());
     member.assert_whole();
 }
 

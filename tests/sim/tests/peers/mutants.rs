@@ -71,8 +71,8 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
     ("address-believed", Scene("leader::one_that_is_to_move_is_reached_until_it_does"), "never: all serve"),
     ("claim-unchecked", Scene("handover::a_late_copy_of_a_write_is_not_appended"), "a put was not applied exactly once"),
     ("cleanup-stops-journal", BACKUPS, "the journal has a gap"),
-    ("damage-forgotten", Scene("values::a_flipped_bit_is_never_served_and_the_next_start_refuses_it"), "a start accepts the damaged byte"),
     ("disks-not-compared", Drill("all-slow"), "writes succeed within 500 ms, but not"),
+    ("doubtful-end-kept", Scene("holes::each_flipped_bit_is_filled_or_in_doubt"), "changes the log"),
     ("event-before-apply", Scene("reads::an_event_can_be_read_at_its_member"), "an event came before its write could be read"),
     ("failed-put-assumed", BACKUPS, "the log had all entries, but there is a gap"),
     ("first-come-first-served", Scene("fair::a_write_overtakes_the_backlog_of_another_connection_or_kind"), "overtook"),
@@ -87,6 +87,7 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
     ("last-part-skipped", BACKUPS, "snapshot.db#upload"),
     ("late-date-trusted", BACKUPS, " instead of "),
     ("leader-assumed", Scene("reads::a_leader_that_is_cut_off_answers_no_read"), "a leader answered a read without a quorum"),
+    ("lost-without-asking", Scene("patterns::a_silent_member_may_have_the_last_copy"), "the last copy was given up"),
     ("merge-revives-blocks", VALUES, "lacks its dictionary"),
     ("newest-history-assumed", BACKUPS, "one of several histories was chosen"),
     ("older-chain-unused", BACKUPS, "does not match its content"),
@@ -117,6 +118,8 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
     ("value-file-deleted-early", VALUES, "is missing"),
     ("value-file-name-unsynced", VALUES, "is missing"),
     ("value-file-unsynced", VALUES, "is cut off"),
+    ("wrong-copy-taken", Scene("values::a_copy_with_another_hash_is_refused"), "a wrong copy was taken"),
+    ("wrong-entry-taken", Scene("holes::an_entry_of_another_leader_fills_no_hole"), "a wrong entry was taken"),
 ];
 
 const QUOTAS: Script<'_> = Scene("quota::all_members_decide_alike");

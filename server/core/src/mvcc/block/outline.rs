@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Block, Stored, VERSION};
+use super::{Block, CRC_BYTES, Stored, VERSION};
 use crate::checkpoint::BlockId;
 use crate::codec::wire::{Reader, Writer};
-use crate::codec::{COMPRESSED_BLOCK, DecodeError};
+use crate::codec::{COMPRESSED_BLOCK, DecodeError, read_compressed};
 use crate::event::KeyValue;
 use crate::ids::Index;
 use crate::limits::LARGE_VALUE_BYTES;
@@ -49,6 +49,21 @@ impl LargeBlock {
             [VERSION, 1, ..] => block.len() >= LARGE_VALUE_BYTES,
             _ => false,
         }
+    }
+
+    /// Verifies the block with which these bytes begin, as one of the first checkpoint.
+    pub fn read_first(bytes: &Bytes) -> Option<Self> {
+        let mut input = Reader::new(bytes.clone());
+        let first = if input.u8().ok()? == COMPRESSED_BLOCK {
+            let first = input.change().ok()?;
+            input.fixed_u64().and_then(|_| input.bytes()).ok()?;
+            read_compressed(&mut input).ok().map(|_| first)?
+        } else {
+            let first = input.u8().and_then(|_| input.change()).ok()?;
+            input.u8().and_then(|_| input.bytes()).ok().map(|_| first)?
+        };
+        let end = bytes.len() - input.remaining().checked_sub(CRC_BYTES)?;
+        Self::read(BlockId { first, sequence: 1 }, bytes.slice(..end)).ok()
     }
 
     /// Verifies such a block, without decompressing it.
@@ -88,7 +103,7 @@ impl Outline {
         };
         Ok(Self {
             record,
-            plain_bytes: whole.bytes.len(),
+            plain_bytes: whole.plain_bytes(),
             live_hash: whole.live_hash(),
             compressed: None,
         })
@@ -160,7 +175,7 @@ pub(crate) struct Summary<'a> {
 impl Summary<'_> {
     /// Bytes of the record with its plain value.
     pub(crate) fn plain_bytes(&self) -> usize {
-        self.outline.map_or(self.record.bytes.len(), |outline| outline.plain_bytes)
+        self.outline.map_or(self.record.plain_bytes(), |outline| outline.plain_bytes)
     }
 
     /// See [`Record::live_hash`].

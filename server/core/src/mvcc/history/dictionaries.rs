@@ -23,7 +23,7 @@ pub(crate) struct Known(Arc<BTreeMap<Index, Arc<Dictionary>>>);
 
 impl Known {
     /// A block with its plain values.
-    pub(super) fn open(&self, block: &Stored) -> Result<Arc<Block>, Fatal> {
+    pub(crate) fn open(&self, block: &Stored) -> Result<Arc<Block>, Fatal> {
         match block {
             Stored::Plain(plain) => Ok(Arc::clone(plain)),
             Stored::Compressed(compressed) => {
@@ -105,6 +105,11 @@ impl History {
     /// Whether a record that is alive needs this dictionary.
     pub(crate) fn uses_dictionary(&self, id: Index) -> bool {
         self.parts().directory.sums().uses.contains_key(&id)
+    }
+
+    /// All such dictionaries.
+    pub(crate) fn used_dictionaries(&self) -> Vec<Index> {
+        self.parts().directory.sums().uses.keys().copied().collect()
     }
 
     /// Bytes of all dictionaries in memory.

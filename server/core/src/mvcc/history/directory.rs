@@ -9,12 +9,13 @@ use std::ops::Range;
 
 use crate::checkpoint::BlockId;
 use crate::ids::{ChangeId, Index};
+use crate::mvcc::record::Record;
 use crate::outcome::Fatal;
 
 /// The slots of freed blocks are removed once they are one in so many.
 const CLEANUP_DIVISOR: usize = 16;
 
-/// One sealed block: 40 bytes.
+/// One sealed block: 48 bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub(super) id: BlockId,
@@ -28,13 +29,15 @@ pub(super) struct Slot {
     saved: u32,
     /// The dictionary of its value; zero for none.
     dictionary: Index,
+    /// The live hash of its only record, which a copy from another member must have; zero if it has several.
+    pub(super) hash: u64,
 }
 
 impl Slot {
     /// For a block with so many plain records, which are all alive.
     pub(super) fn plain(id: BlockId, records: usize) -> Self {
         let records = u8::try_from(records).expect("a block holds 16 records at most");
-        Self { id, records, dead: 0, has_row: false, saved: 0, dictionary: Index(0) }
+        Self { id, records, dead: 0, has_row: false, saved: 0, dictionary: Index(0), hash: 0 }
     }
 
     /// For a block with one compressed record, which is alive.
@@ -50,6 +53,11 @@ impl Slot {
             dictionary: dictionary.unwrap_or(Index(0)),
             ..Self::plain(id, 1)
         }
+    }
+
+    /// The same block, which has these records.
+    pub(super) fn with_hash_of(self, records: &[Record]) -> Self {
+        Self { hash: if let [only] = records { only.live_hash() } else { 0 }, ..self }
     }
 
     /// The same block with these dead records.

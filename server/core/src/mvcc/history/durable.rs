@@ -133,7 +133,7 @@ impl History {
         let mut slot = match block {
             Recovered::Plain(block) => {
                 self.cache().insert_before(id, block, later);
-                Slot::plain(id, block.records().len())
+                Slot::plain(id, block.records().len()).with_hash_of(block.records())
             }
             Recovered::Outline(Outline { compressed: None, .. }) => Slot::plain(id, 1),
             Recovered::Outline(Outline {
@@ -147,10 +147,14 @@ impl History {
                 Slot::compressed(id, *plain_bytes, *bytes, *dictionary)
             }
         };
+        if let Recovered::Outline(outline) = block {
+            slot.hash = outline.live_hash;
+        }
         let marked = 16 - dead.leading_zeros();
         if marked > u32::from(slot.records) {
             return Err(Fatal::Store(format!("marks of block {} exceed it", id.first)));
         }
+        parts.newest = block.summaries().last().map_or(id.first, |it| it.record.change);
         slot.has_row = dead != 0;
         parts.directory.push(slot.with_dead(dead));
         Ok(())

@@ -56,7 +56,7 @@ impl History {
         let mut records = Vec::new();
         for (_, block) in &stored {
             records.extend(
-                self.open(&known, block)?.records().iter().filter(|it| it.change >= from).cloned(),
+                known.open(block)?.records().iter().filter(|it| it.change >= from).cloned(),
             );
         }
         Ok(Run { records, next, blocks })
@@ -125,7 +125,7 @@ impl History {
 
 impl Parts {
     /// The next pieces from a change on, and the first change after them.
-    fn pieces(&self, from: ChangeId, count: usize) -> (Vec<Piece>, Option<ChangeId>) {
+    pub(super) fn pieces(&self, from: ChangeId, count: usize) -> (Vec<Piece>, Option<ChangeId>) {
         let (mut pieces, mut next) = (Vec::with_capacity(count), Some(from));
         while pieces.len() < count
             && let Some(from) = next

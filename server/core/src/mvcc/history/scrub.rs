@@ -27,7 +27,7 @@ pub struct Scrubbed {
     pub blocks: usize,
 }
 
-/// Compressed copies of plain blocks.
+/// Copies of blocks, compressed anew.
 #[derive(Debug)]
 pub struct Converted {
     copies: Vec<Replacement>,
@@ -43,25 +43,39 @@ struct Replacement {
 }
 
 impl History {
-    /// Verifies about this many blocks from a change on. With a compressor, it also converts them.
+    /// Verifies about this many blocks from a change on, and passes over damaged ones once they are noted. With a
+    /// compressor, it also converts those that `is_wanted` picks.
     pub(crate) fn scrub(
         &self,
         from: ChangeId,
         blocks: usize,
         compressor: Option<&Compressor>,
         dictionaries: &Dictionaries,
+        is_wanted: &dyn Fn(&Stored) -> bool,
     ) -> Result<Scrubbed, ReadError> {
         let StoredRun { stored, known, next, blocks } =
-            self.stored_run(from, blocks, Access::Disk)?;
+            match self.stored_run(from, blocks, Access::Disk) {
+                Err(ReadError::Damaged(_)) => {
+                    let (_, next) = self.parts().pieces(from, blocks);
+                    return Ok(Scrubbed { converted: None, bytes: 0, next, blocks });
+                }
+                run => run?,
+            };
         let (mut copies, mut bytes) = (Vec::new(), 0);
-        for (id, block) in &stored {
-            let block = self.open(&known, block)?;
+        for (id, stored) in &stored {
+            let block = known.open(stored)?;
             bytes += block.content_bytes();
             // Several records would need more slots than their block has. Together they are small anyway.
             if let (Some(id), Some(compressor), [record]) = (id, compressor, block.records())
-                && !block.is_compressed()
+                && is_wanted(stored)
             {
-                copies.extend(copy(*id, record, compressor, dictionaries));
+                let plain = || Replacement {
+                    of: *id,
+                    block: Block::seal(block.records()),
+                    dictionary: None,
+                };
+                let copy = copy(*id, record, compressor, dictionaries);
+                copies.extend(copy.or_else(|| block.is_compressed().then(plain)));
             }
         }
         let converted =

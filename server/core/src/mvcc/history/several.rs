@@ -44,7 +44,7 @@ impl History {
                     match at.and_then(|at| stored[at].1.as_ref()) {
                         Some(Stored::Plain(block)) => Some(block),
                         Some(compressed) => {
-                            decompressed = self.open(&known, compressed)?;
+                            decompressed = known.open(compressed)?;
                             Some(&decompressed)
                         }
                         None => None,

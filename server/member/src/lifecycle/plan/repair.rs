@@ -16,10 +16,10 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_storage::datadir::{Identity, Marker, Repair};
 
 use super::super::error::{Loss, Refusal};
-use super::super::facts::{Facts, Opened};
+use super::super::facts::{Facts, Holes, Opened};
 use super::{Plan, Question};
 
-/// A log is lost if it cannot be opened, or if it has not even a vote although its member has taken part.
+/// A log is lost if it cannot be opened and its holes cannot be filled, or if it has not even a vote although its member has taken part.
 pub(super) fn check_log(facts: &Facts, own: Identity, opened: &Opened) -> Option<Plan> {
     let is_blank = opened.last.is_none() && !opened.has_vote;
     let mut greetings = facts.greetings.iter().flatten();
@@ -28,6 +28,10 @@ pub(super) fn check_log(facts: &Facts, own: Identity, opened: &Opened) -> Option
         || greetings.any(|reply| reply.known_incarnation == own.incarnation.0);
     match (facts.markers.repair, &facts.unopened) {
         (Some(Repair { is_set_aside: false, .. }), _) => Some(Plan::Restart),
+        (None, Some(Loss::Damaged(_))) if facts.holes == Some(Holes::Filled) => Some(Plan::Restart),
+        (None, Some(Loss::Damaged(_))) if facts.holes.is_none() && facts.wait.is_some() => {
+            Some(Plan::Learn(Question::Holes))
+        }
         (_, Some(loss)) => Some(await_leader(facts, own, loss.clone())),
         (None, None) if is_blank && took_part => Some(await_leader(facts, own, Loss::Missing)),
         (_, None) => None,

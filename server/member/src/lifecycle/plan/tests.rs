@@ -13,7 +13,7 @@ use kvd_storage::datadir::Markers;
 
 use self::Fact::*;
 use super::super::error::Misfit;
-use super::super::facts::{Flags, Outdated, RollCall, Search, StateFacts, Survivors, Wait};
+use super::super::facts::{Flags, Holes, Outdated, RollCall, Search, StateFacts, Survivors, Wait};
 use super::*;
 
 /// The first row whose facts all hold gives the end of a start, as the beginning of its `Debug` text.
@@ -34,6 +34,7 @@ const TABLE: &[(&[Fact], &str)] = &[
     (&[MarkedRemoved, NotForced],               "Refuse(Removed"),
     (&[AmongOutdated],                          "Refuse(Outdated"),
     // A lost log: the member waits for the others, and then restarts for its repair.
+    (&[HolesFilled],                            "Restart"),
     (&[Waits, NoPeers],                         "Refuse(LogLost"),
     (&[Waits, Forced],                          "Refuse(ForcedWithoutLog"),
     (&[TwinResponds],                           "Refuse(Twin"),
@@ -99,7 +100,7 @@ enum Fact {
     Diverged, NotDiverged,
     Awaiting, NotAwaiting, AwaitedDamaged,
     Repairing, NoRepair,
-    EmptyLog, WholeLog, PurgedLog, DamagedLog,
+    EmptyLog, WholeLog, PurgedLog, DamagedLog, HolesFilled, HoleLeft,
     HasVote, NoVote,
     NoState, BrokenStore, HasState,
     OwnState, ReceivedState,
@@ -463,6 +464,10 @@ fn learn(question: &Question, case: &mut Case, facts: &mut Facts) {
             case.pick(&[Waits]);
             let members = members(pick_size(case));
             facts.wait = Some(Wait { members, ..Wait::default() });
+        }
+        Question::Holes => {
+            let open = Holes::Open(entry(LAST));
+            facts.holes = Some(if case.is(HolesFilled, HoleLeft) { Holes::Filled } else { open });
         }
         Question::Commit => {
             let wait = facts.wait.as_mut().unwrap();

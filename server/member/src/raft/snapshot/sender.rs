@@ -20,6 +20,7 @@ use tonic::Status;
 use super::super::types::{RaftVote, TypeConfig};
 use super::super::wire;
 use super::{SnapshotData, SnapshotError};
+use crate::damage::Damage;
 use crate::fence::Fence;
 use crate::limits::{SNAPSHOT_PIECE_BYTES, taking_time};
 use crate::peer::pool::{Client, Peers};
@@ -38,6 +39,7 @@ pub(crate) struct Sender {
     sent_bytes: Arc<AtomicU64>,
     /// Once raised, nothing more is sent, because this member's state is known to be wrong.
     fence: Fence,
+    damage: Damage,
     /// Transfers in progress to members that will continue from the state they receive.
     on_their_way: Arc<Mutex<Vec<Transfer>>>,
 }
@@ -67,9 +69,14 @@ impl Drop for OnItsWay {
 }
 
 impl Sender {
-    pub(crate) fn new(readers: ReaderPool, bytes_per_second: u64, fence: Fence) -> Self {
+    pub(crate) fn new(
+        readers: ReaderPool,
+        bytes_per_second: u64,
+        fence: Fence,
+        damage: Damage,
+    ) -> Self {
         let (sent_bytes, on_their_way) = (Arc::default(), Arc::default());
-        Self { readers, bytes_per_second, sent_bytes, fence, on_their_way }
+        Self { readers, bytes_per_second, sent_bytes, fence, damage, on_their_way }
     }
 
     /// The last entry covered by the oldest state in transfer. The log after it must be kept, because the receiver
@@ -154,6 +161,7 @@ impl Sender {
         let (chunks, receiver) = mpsc::channel(PIECES_QUEUED);
         let sender = self.clone();
         tokio::spawn(async move {
+            let mut waits_since = None;
             // The receiver refuses a stream that ends without its end piece.
             while !sender.fence.is_raised() {
                 let begin = Instant::now();
@@ -166,11 +174,17 @@ impl Sender {
                 let data = match chunk {
                     Ok(Some(data)) => data,
                     Ok(None) => return,
+                    Err(ReadError::Damaged(_))
+                        if sender.damage.wait(&mut waits_since).await.is_ok() =>
+                    {
+                        continue;
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "a snapshot could not be read");
                         return;
                     }
                 };
+                waits_since = None;
                 let bytes = data.len() as u64;
                 for counter in [&sender.sent_bytes, &sent_bytes] {
                     counter.fetch_add(bytes, Ordering::Relaxed);
@@ -206,9 +220,12 @@ async fn while_progress<F: Future>(
 pub(super) fn next_chunk(capture: &mut Capture) -> Result<Option<Bytes>, ReadError> {
     let mut chunk = BytesMut::new();
     while chunk.len() < SNAPSHOT_PIECE_BYTES {
-        match capture.next_piece(Access::Disk)? {
-            Some(piece) => piece.encode_to(&mut chunk),
-            None => break,
+        match capture.next_piece(Access::Disk) {
+            Ok(Some(piece)) => piece.encode_to(&mut chunk),
+            Ok(None) => break,
+            // The next call meets the block again.
+            Err(ReadError::Damaged(_)) if !chunk.is_empty() => break,
+            Err(error) => return Err(error),
         }
     }
     Ok((!chunk.is_empty()).then(|| chunk.freeze()))

@@ -11,16 +11,20 @@ use crate::limits::{
 /// How hard to try, if a client has asked or not. A copy takes the last bytes only if space is short anyway.
 pub(super) fn effort(room: Room, is_asked: bool) -> Effort {
     let room_bytes = if room.is_short() { room.freeing_bytes } else { room.entry_bytes() };
-    let is_thorough = is_asked || room.is_short();
-    let dead_one_in = if is_thorough { RECLAIM_THOROUGH_ONE_IN } else { RECLAIM_DEAD_ONE_IN };
+    let dead_one_in = match (room.is_short(), is_asked) {
+        (true, _) => RECLAIM_THOROUGH_ONE_IN,
+        (false, true) => u64::MAX,
+        (false, false) => RECLAIM_DEAD_ONE_IN,
+    };
     Effort { plan: room.plan, room_bytes, dead_one_in }
 }
 
-/// The shards with enough garbage, the cheapest to empty first.
+/// The shards with damage or enough garbage, the cheapest to empty first.
 pub(super) fn sparse_shards(mut shards: Vec<ShardUse>, effort: Effort) -> Vec<ShardUse> {
     shards.retain(|shard| {
         let is_negligible = shard.bytes - shard.live_bytes < effort.plan.negligible_bytes() / 4;
-        effort.is_sparse(shard.bytes, shard.live_bytes) && !is_negligible
+        let is_negligible = is_negligible && !effort.is_complete();
+        shard.is_damaged || effort.is_sparse(shard.bytes, shard.live_bytes) && !is_negligible
     });
     shards.sort_by_key(|shard| shard.live_bytes * 1024 / shard.bytes);
     shards
@@ -70,6 +74,7 @@ mod tests {
             number,
             bytes: bytes << 20,
             live_bytes: live << 20,
+            is_damaged: false,
         };
         let shards: Vec<_> =
             (0..).zip([(100, 75), (100, 90), (100, 5), (100, 99)]).map(shard).collect();

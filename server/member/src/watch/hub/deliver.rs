@@ -242,6 +242,10 @@ impl Hub {
         let id = watcher.id;
         let read = match found.read {
             Ok(read) => read,
+            Err(Unreadable::Lost(lost)) => {
+                let stream = watcher.stream;
+                return self.end(stream, id, format!("kvd: {lost}"));
+            }
             Err(Unreadable::TooLarge) => {
                 let stream = watcher.stream;
                 return self.end(stream, id, TOO_LARGE);

@@ -61,6 +61,7 @@ impl Scene {
             feed,
             published,
             readers,
+            applier.damage().clone(),
             meters.watches,
             &Budgets::for_tests(),
             true,

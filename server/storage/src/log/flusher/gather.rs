@@ -23,10 +23,11 @@ impl Flusher {
         }
     }
 
-    /// Payload bytes that still fit into the segment.
+    /// Bytes of new records that still fit into the segment.
     pub(super) fn room(&self) -> Option<usize> {
         let active = self.active.as_ref()?;
-        payload_room(active.file_bytes - active.end)
+        payload_room(active.file_bytes - active.end)?
+            .checked_sub(Record::summary_bytes(&self.written))
     }
 
     /// Takes as much work as fits into one frame, and the committed position if it must be written. Also returns since

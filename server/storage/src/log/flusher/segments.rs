@@ -1,5 +1,6 @@
 //! The flusher's files: begins the next segment, prepares spares ahead, and turns old segments into spares.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Active, Flusher, has_space};
@@ -8,7 +9,7 @@ use crate::log::LogError;
 use crate::log::contents::index_of;
 use crate::log::frame::{FrameBuilder, Life, SECTOR, SECTOR_BYTES, frame_bytes};
 use crate::log::record::{Record, SegmentHead};
-use crate::log::segment::{Filling, Segment, Spare, failed, fill};
+use crate::log::segment::{Filling, Segment, Spare, copy_all, failed, fill, seq_of};
 
 /// If a segment has at most this many unused bytes at its end, clearing them is cheaper than creating a new file.
 const CLEAR_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -96,6 +97,42 @@ impl Flusher {
             self.remove(seq)?;
         }
         Ok(true)
+    }
+
+    /// If asked to, copies each segment that has lost its name from the open file. Nothing else is written meanwhile.
+    pub(super) fn restore_deleted(&mut self) -> Result<(), LogError> {
+        if !std::mem::take(&mut self.shared.memory().may_lack_files) {
+            return Ok(());
+        }
+        // An operator who deletes the whole folder means it.
+        let names = self.folder.disk.list(&self.folder.path).unwrap_or_default();
+        let present = BTreeSet::from_iter(names.iter().filter_map(|name| seq_of(name)));
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.spares.retain(|spare| present.contains(&spare.seq));
+        let all = Vec::from_iter(
+            self.shared.memory().segments.iter().map(|(seq, it)| (*seq, Arc::clone(&it.file))),
+        );
+        for (seq, deleted) in all.into_iter().filter(|(seq, _)| !present.contains(seq)) {
+            let (path, mut copy) = (self.folder.temporary(seq), None);
+            let copied = self
+                .folder
+                .disk
+                .open(&path, OpenMode::Create)
+                .and_then(|file| copy_all(&deleted, &**copy.insert(file)));
+            if !has_space(copied, |source| failed("copy a segment to", &path, source))? {
+                return copy.map_or(Ok(()), |_| self.folder.remove(&path));
+            }
+            self.folder.rename(&path, seq)?;
+            let mut memory = self.shared.memory();
+            let active = self.active.iter_mut().filter(|it| it.seq == seq).map(|it| &mut it.file);
+            let files = active.chain(memory.segments.get_mut(&seq).map(|it| &mut it.file));
+            files.zip(copy.iter().cycle()).for_each(|(file, copy)| *file = Arc::clone(copy));
+            let file = self.folder.segment(seq);
+            tracing::warn!(file = %file.display(), "a deleted file was written again");
+        }
+        Ok(())
     }
 
     /// Removes a spare that is far too large, because the log has become short or its volume small.

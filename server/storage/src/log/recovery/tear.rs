@@ -10,17 +10,17 @@ use super::super::segment::{Window, failed, is_old};
 use super::damaged;
 
 /// The position of the first bad frame of the log's last segment.
-pub(super) struct Tear<'a> {
-    pub(super) window: &'a mut Window,
-    pub(super) life: Life,
-    pub(super) former: Option<Life>,
-    pub(super) at: u64,
-    pub(super) file_bytes: u64,
+pub(in crate::log) struct Tear<'a> {
+    pub(in crate::log) window: &'a mut Window,
+    pub(in crate::log) life: Life,
+    pub(in crate::log) former: Option<Life>,
+    pub(in crate::log) at: u64,
+    pub(in crate::log) file_bytes: u64,
 }
 
 impl Tear<'_> {
     /// Returns whether there is something to cut. Fails if the frame may have been acknowledged.
-    pub(super) fn judge(self, length: Option<u64>) -> Result<bool, Trouble> {
+    pub(in crate::log) fn judge(self, length: Option<u64>) -> Result<bool, Trouble> {
         let mut ours = false;
         let mut old_within = false;
         let frame_end = self.at + length.unwrap_or(SECTOR_BYTES);
@@ -44,14 +44,14 @@ impl Tear<'_> {
 }
 
 /// A failure without a location, which the caller adds.
-pub(super) enum Trouble {
+pub(in crate::log) enum Trouble {
     Io(io::Error),
     Damage(&'static str),
     Other(LogError),
 }
 
 impl Trouble {
-    pub(super) fn at(self, segment: u64, offset: u64) -> LogError {
+    pub(in crate::log) fn at(self, segment: u64, offset: u64) -> LogError {
         match self {
             Self::Io(source) => failed("read", format!("{segment:016x}.seg").as_ref(), source),
             Self::Damage(what) => damaged(segment, offset, what),

@@ -66,8 +66,12 @@ impl Writer {
                 }
             };
             let (count, bytes) = leading(blocks, limit - named.bytes, |(_, it)| it.len() as u64);
-            let (end, entries) =
-                named.shard.append(named.rows.end, &blocks[..count], &self.pace)?;
+            let appended = named.shard.append(named.rows.end, &blocks[..count], &self.pace);
+            let (end, entries) = match named.shard.noting(appended) {
+                // A new shard takes the blocks.
+                Err(StoreError::Corrupt(_)) if named.bytes > 0 => continue,
+                appended => appended?,
+            };
             change.append(number, named.clone(), end, entries);
             blocks = &blocks[count..];
             named.bytes += bytes;

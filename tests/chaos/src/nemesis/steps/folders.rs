@@ -96,18 +96,22 @@ impl Nemesis<'_> {
         self.start(at).context("after the move back")
     }
 
-    pub(super) fn damage_log(&mut self, at: usize) -> Result<()> {
-        self.member(at).kill()?;
-        for file in fs::read_dir(self.member(at).data_dir().join("member/wal"))? {
-            let path = file?.path();
-            if path.extension().is_some_and(|extension| extension == "seg") {
-                let (segment, mut byte) =
-                    (fs::File::options().read(true).write(true).open(path)?, [0]);
-                segment.read_exact_at(&mut byte, FIRST_FRAME)?;
-                segment.write_all_at(&[byte[0] ^ 8], FIRST_FRAME)?;
+    /// Damages a quorum at once, so that no leader can help.
+    pub(super) fn damage_logs(&mut self, order: &[usize]) -> Result<()> {
+        let quorum = &order[..=order.len() / 2];
+        quorum.iter().try_for_each(|at| self.member(*at).kill())?;
+        for &at in quorum {
+            for file in fs::read_dir(self.member(at).data_dir().join("member/wal"))? {
+                let path = file?.path();
+                if path.extension().is_some_and(|extension| extension == "seg") {
+                    let (segment, mut byte) =
+                        (fs::File::options().read(true).write(true).open(path)?, [0]);
+                    segment.read_exact_at(&mut byte, FIRST_FRAME)?;
+                    segment.write_all_at(&[byte[0] ^ 8], FIRST_FRAME)?;
+                }
             }
         }
-        self.start(at)?;
-        self.member(at).wait_log("the log is repaired")
+        quorum.iter().try_for_each(|at| self.member(*at).spawn())?;
+        quorum.iter().try_for_each(|at| self.member(*at).wait_log("no usable log"))
     }
 }

@@ -1,0 +1,289 @@
+//! Puts a state together from the directories of stopped members, without changing them.
+//!
+//! ```text
+//!   1 each directory: its newest state that opens, all values verified; all entries that can be read
+//!   2 the newest entry that a state can reach with the entries of all logs; every state on the way applies them
+//!   3 damaged values come from the other states, and from the logs
+//!   4 the newest state without what is still missing -> a snapshot
+//! ```
+//!
+//! Like `--force-new-cluster`, it keeps entries that may not be committed, because they may have been acknowledged.
+
+mod chain;
+mod source;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use kvd_core::codec::{decode_payload, encode_proposal};
+use kvd_core::command::{AlarmChange, Command, Compact, DeleteRange, Entry, Proposal, RangeQuery};
+use kvd_core::ids::{Index, LogId, MemberId, Revision};
+use kvd_core::outcome::Lost;
+use kvd_core::range::KeyRange;
+use kvd_core::state::State;
+use kvd_core::view::{Access, Hole, PeerCopy, ReadError};
+use kvd_etcd_files::Plan;
+use kvd_storage::log::LogEntry;
+use ring::digest;
+use tempfile::TempDir;
+
+use self::chain::Links;
+use self::source::{Source, holes};
+
+/// Bytes of a snapshot that are written at once.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// What one directory has.
+#[derive(Clone, Debug)]
+pub struct Holding {
+    /// As it was named.
+    pub directory: PathBuf,
+    /// Its owner, if a file still names it.
+    pub member: Option<MemberId>,
+    /// The last entry in its log or its state.
+    pub last: LogId,
+    /// The revision and the hash that its own state reaches with its own log; `None` if that is not even the first entry.
+    pub state: Option<(Revision, u32)>,
+    /// The parts that cannot be read.
+    pub damage: Vec<String>,
+}
+
+/// A part that no directory has.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Missing {
+    /// The value of a live key. The snapshot lacks the key.
+    #[error("{0}; the key is left out")]
+    Key(Lost),
+    /// An older value.
+    #[error("{0}; it was overwritten or deleted later")]
+    History(Lost),
+    /// Entries that cannot be applied.
+    #[error("log entries {from} to {to}, with all writes after revision {revision}")]
+    Entries {
+        /// The first one.
+        from: Index,
+        /// The last one.
+        to: Index,
+        /// The revision before them.
+        revision: Revision,
+    },
+    /// Too few logs have an end that is certain.
+    #[error("perhaps writes after revision {0}: the end of the log is lost or damaged")]
+    End(Revision),
+}
+
+/// The directories, read and put together.
+pub struct Salvage {
+    sources: Vec<Source>,
+    /// The position of the one whose state has come furthest.
+    best: usize,
+    /// Its blocks that lack records.
+    open: Vec<Hole>,
+    missing: Vec<Missing>,
+    /// Declared last, because the states use it.
+    _scratch: TempDir,
+}
+
+impl Salvage {
+    /// Reads the directories. A folder in `scratch` takes copies of their small values for as long as the result lives.
+    pub fn read(directories: &[PathBuf], scratch: &Path) -> anyhow::Result<Self> {
+        let scratch = tempfile::Builder::new().prefix(".salvage-").tempdir_in(scratch)?;
+        let read = |(number, root): (usize, &PathBuf)| {
+            let scratch = scratch.path().join(number.to_string());
+            Source::read(root, &scratch).with_context(|| root.display().to_string())
+        };
+        let sources = directories.iter().enumerate().map(read).collect::<Result<Vec<_>, _>>()?;
+        let clusters = sources.iter().filter_map(|it| Some(it.found.identity?.cluster));
+        ensure!(
+            BTreeSet::from_iter(clusters).len() <= 1,
+            "the directories belong to different clusters"
+        );
+        let (open, missing) = Default::default();
+        let mut salvage = Self { sources, best: 0, open, missing, _scratch: scratch };
+        let chain = salvage.replay()?;
+        salvage.find_missing(&chain)?;
+        Ok(salvage)
+    }
+
+    /// What each directory has, in the given order.
+    pub fn holdings(&self) -> impl Iterator<Item = &Holding> {
+        self.sources.iter().map(|source| &source.holding)
+    }
+
+    /// What none of them has.
+    pub fn missing(&self) -> &[Missing] {
+        &self.missing
+    }
+
+    /// The members of the cluster whose directories were not given. They may have later writes.
+    pub fn absent(&self) -> Vec<MemberId> {
+        let given = Vec::from_iter(self.holdings().filter_map(|holding| holding.member));
+        let members = self.sources[self.best].state.membership().1.nodes.keys();
+        members.copied().filter(|id| !given.contains(id)).collect()
+    }
+
+    /// Writes a snapshot, and returns its revision. If values are missing, it has no history, because older revisions would
+    /// be wrong; and a missing key is deleted, in a new revision.
+    pub fn write(mut self, file: &mut dyn Write) -> anyhow::Result<Revision> {
+        let state = &mut self.sources[self.best].state;
+        ensure!(state.applied().index > Index(0), "no directory has a state that can be read");
+        if self.missing.iter().any(|it| matches!(it, Missing::Key(_) | Missing::History(_))) {
+            leave_out(state, &self.missing, self.open)?;
+        }
+        let mut plan = Plan::new(state.capture().without_dictionaries());
+        while plan.step(Access::Disk)? {}
+        let (mut stream, mut hash) = (plan.finish()?, digest::Context::new(&digest::SHA256));
+        while let Some(bytes) = stream.next_bytes(WRITE_BYTES, Access::Disk)? {
+            hash.update(&bytes);
+            file.write_all(&bytes)?;
+        }
+        file.write_all(hash.finish().as_ref())?;
+        Ok(state.view().revision())
+    }
+
+    /// Brings all states as far as they get. Returns the ids of the entries on their way.
+    fn replay(&mut self) -> anyhow::Result<Vec<LogId>> {
+        let ids = self.sources.iter().flat_map(Source::logs).flat_map(|log| log.ids());
+        let links: Links = ids.map(|(id, previous)| (id, previous.unwrap_or_default())).collect();
+        let chain = chain::longest(self.sources.iter().map(|it| it.state.applied()), &links);
+        for at in 0..self.sources.len() {
+            self.follow(at, &chain, false)?;
+            let Source { state, holding, .. } = &mut self.sources[at];
+            let reached = (state.view().revision(), state.hash().folded());
+            holding.state = Some(reached).filter(|_| state.applied().index > Index(0));
+        }
+        for at in 0..self.sources.len() {
+            self.fill(at, &chain)?;
+            self.follow(at, &chain, true)?;
+        }
+        // A state may have reached a value only now.
+        (0..self.sources.len()).try_for_each(|at| self.fill(at, &chain))?;
+        Ok(chain)
+    }
+
+    /// Has a state apply the entries of the chain, from its own log or from all, until one is missing or needs a damaged value.
+    fn follow(&mut self, at: usize, chain: &[LogId], uses_all: bool) -> anyhow::Result<()> {
+        let Ok(position) = chain.binary_search(&self.sources[at].state.applied()) else {
+            return Ok(());
+        };
+        for &log_id in &chain[position + 1..] {
+            let logs = if uses_all { &self.sources[..] } else { &self.sources[at..=at] };
+            let Some(entry) = entry_in(logs, log_id) else { break };
+            let (proposal, membership) = decode_payload(entry.payload)?;
+            let entry = Entry { log_id, proposal, membership };
+            match self.sources[at].state.apply_within(&entry, None) {
+                Err(ReadError::Damaged(_)) => break,
+                applied => drop(applied?),
+            }
+        }
+        self.sources[at].state.publish();
+        Ok(())
+    }
+
+    /// Replaces the damaged blocks of a state whose records are all somewhere else.
+    fn fill(&mut self, at: usize, chain: &[LogId]) -> anyhow::Result<()> {
+        for hole in self.search(at, chain)?.into_iter().filter(Hole::is_filled) {
+            self.sources[at].state.fill(hole)?;
+        }
+        Ok(())
+    }
+
+    /// The damaged blocks of a state, with all records that the other states and the logs have.
+    fn search(&self, at: usize, chain: &[LogId]) -> anyhow::Result<Vec<Hole>> {
+        let view = self.sources[at].state.view();
+        let mut holes = holes(&view)?;
+        // A state beside the chain has applied entries that were never committed.
+        let is_on_chain = |it: &&Source| {
+            let applied = it.state.applied();
+            chain.binary_search(&applied).is_ok() || Some(&applied) < chain.first()
+        };
+        for other in self.sources.iter().filter(is_on_chain).map(|it| it.state.view()) {
+            for hole in &mut holes {
+                for change in Vec::from_iter(hole.stubs().map(|stub| stub.change)) {
+                    if let PeerCopy::Whole(bytes) = other.copy(change)? {
+                        hole.offer(change, bytes);
+                    }
+                }
+            }
+        }
+        for log in self.sources.iter().flat_map(Source::logs) {
+            for (id, _) in log.ids() {
+                if !holes.iter().all(Hole::is_filled)
+                    && let Ok(Some(link)) = log.link(id)
+                {
+                    view.offer_puts(link.entry.payload, &mut holes);
+                }
+            }
+        }
+        Ok(holes)
+    }
+
+    fn find_missing(&mut self, chain: &[LogId]) -> anyhow::Result<()> {
+        let rank = |at: &usize| {
+            let view = self.sources[*at].state.view();
+            (view.at(), std::cmp::Reverse(view.damaged_count()))
+        };
+        self.best = (0..self.sources.len()).max_by_key(rank).context("no directory is given")?;
+        let view = self.sources[self.best].state.view();
+        self.open = self.search(self.best, chain)?;
+        let mut lost = view.lost(usize::MAX);
+        lost.extend(self.open.iter().flat_map(Hole::stubs).map(|stub| *stub.lost()));
+        for lost in lost {
+            let query = RangeQuery::latest(KeyRange::Key(lost.key.clone()));
+            let found = view.range(&RangeQuery { keys_only: true, ..query }, Access::Disk)??;
+            let is_live = found.kvs.iter().any(|kv| kv.mod_revision == lost.revision);
+            self.missing.push(if is_live { Missing::Key(lost) } else { Missing::History(lost) });
+        }
+        let (applied, revision) = (view.at(), view.revision());
+        let last = self.holdings().map(|holding| holding.last).max().unwrap_or_default();
+        if last > applied {
+            let from = applied.index.next();
+            self.missing.push(Missing::Entries { from, to: last.index.max(from), revision });
+        }
+        // An acknowledged entry is on a quorum, so the end of a minority's logs does not matter.
+        let is_certain = |it: &&Source| it.log.as_ref().is_some_and(|log| log.is_end_certain());
+        let certain = self.sources.iter().filter(is_certain).count();
+        let members = BTreeSet::from_iter(self.holdings().map(|holding| holding.member)).len();
+        let voters = view.membership().1.voters.iter().map(BTreeSet::len).max().unwrap_or(0);
+        if certain < members && 2 * certain <= voters {
+            self.missing.push(Missing::End(revision));
+        }
+        Ok(())
+    }
+}
+
+fn entry_in(sources: &[Source], id: LogId) -> Option<LogEntry> {
+    sources.iter().flat_map(Source::logs).find_map(|log| Some(log.link(id).ok()??.entry))
+}
+
+/// Deletes the keys whose values are missing, and compacts all history.
+fn leave_out(state: &mut State, missing: &[Missing], open: Vec<Hole>) -> anyhow::Result<()> {
+    let apply = |state: &mut State, command| {
+        let log_id = LogId { index: state.applied().index.next(), ..state.applied() };
+        let proposal = Some(encode_proposal(&Proposal::internal(command)));
+        let applied = state.apply(&Entry { log_id, proposal, membership: None }, false)?;
+        state.publish();
+        anyhow::Ok(applied.outcome.map(drop)?)
+    };
+    // An alarm would refuse the deletes, and a restore clears it anyway.
+    for &(member, kind) in state.view().alarms() {
+        apply(state, Command::Alarm(AlarmChange { raise: false, member, kind }))?;
+    }
+    for missing in missing {
+        if let Missing::Key(lost) = missing {
+            let range = KeyRange::Key(lost.key.clone());
+            apply(state, Command::DeleteRange(DeleteRange { range, prev_kv: false }))?;
+        }
+    }
+    let revision = state.view().revision();
+    if state.view().compacted() < Some(revision) {
+        apply(state, Command::Compact(Compact { revision: revision.0 }))?;
+    }
+    for mut hole in open {
+        hole.settle(&state.view());
+        state.fill(hole)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! What one directory has: a state, and logs.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow, ensure};
+use kvd_core::ids::ChangeId;
+use kvd_core::state::State;
+use kvd_core::view::{Hole, ReadError, View};
+use kvd_storage::datadir::{Stopped, open_copy};
+use kvd_storage::fs::RealDisk;
+use kvd_storage::log::Remains;
+use kvd_storage::sled_store::OpenError;
+
+use super::Holding;
+
+pub(super) struct Source {
+    pub(super) holding: Holding,
+    /// The newest of its states that opens; an empty one if none does.
+    pub(super) state: State,
+    pub(super) log: Option<Remains>,
+    pub(super) older_logs: Vec<Remains>,
+    pub(super) found: Stopped,
+}
+
+impl Source {
+    /// Reads a directory and verifies all its values. `scratch` takes copies of sled's files.
+    pub(super) fn read(root: &Path, scratch: &Path) -> anyhow::Result<Self> {
+        let found = Stopped::find(root).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => anyhow!("a member uses it; stop that member first"),
+            _ => error.into(),
+        })?;
+        ensure!(
+            found.identity.is_some() || found.log.is_some() || !found.states.is_empty(),
+            "it is no data directory of kvd, and has no log"
+        );
+        let mut damage = Vec::new();
+        let mut state = open_copy(&empty(scratch)?, &scratch.join("new"))?;
+        for (number, path) in found.states.iter().enumerate() {
+            let name = path.file_name().unwrap_or_default().display();
+            match open_copy(path, &scratch.join(number.to_string())) {
+                Ok(opened) if opened.applied() > state.applied() => state = opened,
+                Ok(_) => {}
+                Err(OpenError::Broken { reason }) => damage.push(format!("{name}: {reason}")),
+                Err(error) => return Err(error).context(name.to_string()),
+            }
+        }
+        let view = state.view();
+        verify(&view).map_err(ReadError::into_fatal)?;
+        for hole in holes(&view)? {
+            damage.extend(hole.stubs().map(|stub| {
+                let (key, revision) = (stub.lost().key, stub.change.main);
+                format!("key \"{}\" at revision {revision}", key.escape_ascii())
+            }));
+        }
+        let read = |folder: &Path| Remains::read(Arc::new(RealDisk::new(folder)), Path::new(""));
+        let log = found.log.as_deref().map(read).transpose()?;
+        let older_logs = found.older_logs.iter().map(|it| read(it)).collect::<Result<_, _>>()?;
+        match &log {
+            None => damage.push("no log".to_owned()),
+            Some(log) => {
+                damage.extend(log.hole().map(|hole| format!("log entry {}", hole.index)));
+                damage.extend((!log.is_end_certain()).then(|| "the end of the log".to_owned()));
+            }
+        }
+        let last = log.as_ref().and_then(|log| log.state().last).unwrap_or_default();
+        let holding = Holding {
+            directory: root.to_owned(),
+            member: found.identity.map(|identity| identity.member),
+            last: last.max(state.applied()),
+            state: None,
+            damage,
+        };
+        Ok(Self { holding, state, log, older_logs, found })
+    }
+
+    pub(super) fn logs(&self) -> impl Iterator<Item = &Remains> {
+        self.log.iter().chain(&self.older_logs)
+    }
+}
+
+fn empty(scratch: &Path) -> std::io::Result<std::path::PathBuf> {
+    let path = scratch.join("empty");
+    std::fs::create_dir_all(&path).map(|()| path)
+}
+
+/// Reads all values, so that the damaged ones are noted.
+fn verify(view: &View) -> Result<(), ReadError> {
+    let (mut next, mut blocks) = (Some(ChangeId::default()), 1);
+    while let Some(from) = next {
+        let step = view.scrub(from, blocks, None)?;
+        (next, blocks) = (step.next, step.blocks);
+    }
+    Ok(())
+}
+
+/// All damaged blocks that were noted.
+pub(super) fn holes(view: &View) -> anyhow::Result<Vec<Hole>> {
+    let mut all: Vec<Hole> = Vec::new();
+    loop {
+        let more = view.holes(all.last().map(Hole::end).unwrap_or_default())?;
+        if more.is_empty() {
+            return Ok(all);
+        }
+        all.extend(more);
+    }
+}

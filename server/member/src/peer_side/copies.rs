@@ -1,0 +1,87 @@
+//! Sends single records and entries to a member whose own copies are damaged.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use kvd_core::ids::{ChangeId, LogId, Revision};
+use kvd_core::limits::BLOCK_RECORDS_MAX;
+use kvd_core::view::PeerCopy;
+use kvd_proto::peer::{self, record_copy};
+use kvd_storage::log::{Link, LogError, Remains};
+use tonic::Status;
+
+use super::{PeerSide, starting};
+use crate::limits::SNAPSHOT_PIECE_BYTES;
+use crate::peer::wire::{from_log_id, to_log_id};
+
+/// The start fills it, and the other members read it meanwhile.
+pub(crate) type SharedRemains = Arc<Mutex<Remains>>;
+
+/// The bytes that an entry counts for besides its payload, so that a reply has a limited number of them.
+const ENTRY_BYTES: usize = 1 << 10;
+
+impl PeerSide {
+    /// Lets the other members fetch the entries that this one's damaged log still has.
+    pub(crate) fn serve_remains(&self, remains: SharedRemains) {
+        let _set_before = self.remains.set(remains);
+    }
+
+    /// This member's copies of some records.
+    pub async fn fetch_records(
+        &self,
+        request: peer::FetchRecordsRequest,
+    ) -> Result<peer::FetchRecordsReply, Status> {
+        let view = self.state.get().ok_or_else(starting)?.published().view();
+        if request.changes.len() > BLOCK_RECORDS_MAX {
+            return Err(Status::invalid_argument("more records than a block has"));
+        }
+        let applied = view.at().index.0;
+        let copy = move |change: &peer::ChangeId| {
+            let change = ChangeId { main: Revision(change.revision), sub: change.sub };
+            let copy = view.copy(change).map_err(|error| Status::unavailable(error.to_string()))?;
+            let copy = match copy {
+                PeerCopy::Whole(bytes) => record_copy::Copy::Whole(bytes),
+                PeerCopy::Damaged => record_copy::Copy::Damaged(true),
+                PeerCopy::Gone => record_copy::Copy::Gone(true),
+                PeerCopy::NotYet => record_copy::Copy::NotYet(true),
+            };
+            Ok(peer::RecordCopy { copy: Some(copy) })
+        };
+        let read = move || request.changes.iter().map(copy).collect::<Result<_, Status>>();
+        let copies = self.parts.readers.run(read).await.ok_or_else(starting)??;
+        let last = self.parts.log.as_ref().and_then(|log| log.state().last).unwrap_or_default();
+        self.unless_fenced(peer::FetchRecordsReply { copies, applied, last: last.index.0 })
+    }
+
+    /// An entry with the ones before it, as far as this member can read them.
+    pub async fn fetch_entries(
+        &self,
+        request: peer::FetchEntriesRequest,
+    ) -> Result<peer::FetchEntriesReply, Status> {
+        let (log, remains) = (self.parts.log.clone(), self.remains.get().cloned());
+        let link = move |id: LogId| -> Result<Option<Link>, LogError> {
+            match (&log, &remains) {
+                (Some(log), _) => log.link(id),
+                (_, Some(it)) => it.lock().unwrap_or_else(PoisonError::into_inner).link(id),
+                (None, None) => Ok(None),
+            }
+        };
+        let read = move || {
+            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut next = request.newest.and_then(from_log_id);
+            while let Some(id) = next.filter(|id| id.index.0 > request.after)
+                && bytes < SNAPSHOT_PIECE_BYTES
+                && let Ok(Some(Link { previous, entry })) = link(id)
+            {
+                bytes += ENTRY_BYTES + entry.payload.len();
+                let (log_id, payload) = (Some(to_log_id(id)), entry.payload);
+                entries.push(peer::LogEntry { log_id, payload, ..peer::LogEntry::default() });
+                next = previous;
+            }
+            (entries, next.map(to_log_id))
+        };
+        let (entries, previous) = self.parts.readers.run(read).await.ok_or_else(starting)?;
+        let state = self.state.get().filter(|_| !self.parts.fence.is_raised());
+        let applied = state.map_or(0, |state| state.published().applied().0);
+        Ok(peer::FetchEntriesReply { entries, previous, applied })
+    }
+}

@@ -1,0 +1,234 @@
+//! Damage costs only the damaged bytes, and `kvctl salvage` reads what is left. The simulator has all patterns of damage.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use kvd_kit::cluster::{Cluster, Program, memory_folder};
+use kvd_kit::{programs, wait};
+use kvd_tests::auth::{kvctl, run_all};
+use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::{forget_log, metric};
+use kvd_tests::snapshot::restore;
+use kvd_tests::values::{files_below, flip_text, noise, object, state_dir};
+
+/// A value that begins with its key's name in capitals.
+fn marked(key: &str, noise_bytes: usize) -> Vec<u8> {
+    [format!("<{}>", key.to_uppercase()).into_bytes(), noise(noise_bytes)].concat()
+}
+
+/// Stopped members whose states alone have `large0` to `large2` and `small0` to `small2`.
+fn stopped(members: usize) -> Result<(Cluster, Caller)> {
+    let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5"].map(str::to_owned);
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, members, &flags)?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    caller.put("compressed", vec![0; 4000])?;
+    for number in 0..3 {
+        for (key, bytes) in [(format!("large{number}"), 4000), (format!("small{number}"), 10)] {
+            caller.put(&key, marked(&key, bytes))?;
+        }
+    }
+    cluster.endpoints().iter().try_for_each(|endpoint| forget_log(endpoint))?;
+    caller.ensure_same_hashes()?;
+    (0..members).try_for_each(|member| cluster.member(member).terminate().map(drop))?;
+    Ok((cluster, caller))
+}
+
+fn directories(cluster: &Cluster) -> Vec<PathBuf> {
+    cluster.members().iter().map(|member| member.data_dir().to_owned()).collect()
+}
+
+fn flip_in_state(data_dir: &Path, key: &str) -> Result<()> {
+    flip_text(&state_dir(data_dir)?, &format!("<{}>", key.to_uppercase()))
+}
+
+fn start_all(cluster: &mut Cluster) -> Result<()> {
+    (0..cluster.members().len()).try_for_each(|member| cluster.member(member).spawn())?;
+    cluster.members().iter().try_for_each(|member| member.wait_ready())
+}
+
+/// The exit code and the output of `kvctl salvage`.
+fn salvage(directories: &[PathBuf], output: Option<&Path>) -> Result<(Option<i32>, String)> {
+    let mut command = programs::command(programs::kvctl()?);
+    command
+        .arg("salvage")
+        .args(directories)
+        .args(output.map(|it| format!("--output={}", it.display())));
+    let output = command.output()?;
+    Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
+}
+
+/// The keys with marks that a cluster restored from this file has.
+fn keys_in(file: &Path) -> Result<Vec<String>> {
+    let folder = memory_folder()?;
+    let place = restore(&programs::kvctl()?, file, folder.path(), &[])?;
+    let cluster = Cluster::start_at(&Program::kvd()?, vec![place], &[])?;
+    let (kvs, _) = Caller::new(&cluster.endpoints())?.all(&cluster.endpoints()[0], "large")?;
+    Ok(kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
+}
+
+#[test]
+fn members_with_different_damage_complete_each_other() -> Result<()> {
+    let (mut cluster, caller) = stopped(3)?;
+    for (member, data_dir) in directories(&cluster).iter().enumerate() {
+        flip_in_state(data_dir, &format!("large{member}"))?;
+        flip_in_state(data_dir, &format!("large{}", (member + 1) % 3))?;
+        flip_in_state(data_dir, "small0")?;
+    }
+    let (folder, before) = (memory_folder()?, pictures(&cluster)?);
+    let file = folder.path().join("salvaged.db");
+    let (code, said) = salvage(&directories(&cluster), Some(&file))?;
+    ensure!(code == Some(0) && said.contains("key \"large2\" at revision"), "{said}");
+    ensure!(pictures(&cluster)? == before, "salvage changed a directory");
+    assert_eq!(keys_in(&file)?, ["large0", "large1", "large2"]);
+
+    start_all(&mut cluster)?;
+    for endpoint in cluster.endpoints() {
+        assert_eq!(
+            caller.all(&endpoint, "large")?.0.len() + caller.all(&endpoint, "small")?.0.len(),
+            6
+        );
+        assert_eq!(metric(&endpoint, "kvd_damage_repaired_blocks_total")?, Some(2));
+    }
+    let (code, said) = salvage(&directories(&cluster), None)?;
+    ensure!(code != Some(0) && said.contains("stop that member"), "{said}");
+    caller.ensure_same_hashes()
+}
+
+fn pictures(cluster: &Cluster) -> Result<Vec<(PathBuf, Vec<u8>)>> {
+    let files = directories(cluster).into_iter().map(|it| files_below(&it));
+    let files = files.collect::<Result<Vec<_>>>()?.concat();
+    files.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
+}
+
+#[test]
+fn a_single_member_loses_only_the_damaged_value() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    // Also in the log's segments, where a purged entry may still lie.
+    flip_text(&directories(&cluster)[0], "<LARGE1>")?;
+    let folder = memory_folder()?;
+    let file = folder.path().join("salvaged.db");
+    let (code, said) = salvage(&directories(&cluster), Some(&file))?;
+    ensure!(code == Some(1) && said.contains("missing: the value of key \"large1\""), "{said}");
+    assert_eq!(keys_in(&file)?, ["large0", "large2"]);
+
+    start_all(&mut cluster)?;
+    let endpoints = cluster.endpoints();
+    let save = format!("snapshot save {}/saved.db", folder.path().display());
+    let ensure_fails = |command: &str, text: &str| {
+        let (has_succeeded, said) = kvctl(&endpoints, command)?;
+        ensure!(!has_succeeded && said.contains(text), "{command}: {said}");
+        Ok(())
+    };
+    let lost = "the value of key \"large1\" at revision 5 is lost";
+    for command in ["get large1", "get large --prefix", "del large1 --prev-kv", &save] {
+        ensure_fails(command, lost)?;
+    }
+    ensure_fails("put large1 --ignore-value", lost)?;
+    ensure_fails("watch large1 --rev=1", lost)?;
+    ensure_fails("endpoint damage", "lost, 5, large1")?;
+    ensure_fails("doctor", "no copy is left")?;
+    cluster.member(0).kill()?;
+    start_all(&mut cluster)?;
+    ensure_fails("get large1", lost)?;
+    run_all(&cluster, &["get large --prefix --keys-only", "get small2", "endpoint hashkv"])?;
+    let revision = caller.put("large1", "new")?;
+    ensure_fails("get large1 --rev=5", lost)?;
+    run_all(&cluster, &[&format!("compact {revision}"), "endpoint damage", &save])
+}
+
+#[test]
+fn the_log_is_a_copy_too() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    start_all(&mut cluster)?;
+    let value = marked("recent", 4000);
+    caller.put("recent", value.clone())?;
+    cluster.member(0).terminate()?;
+    flip_in_state(&directories(&cluster)[0], "recent")?;
+    start_all(&mut cluster)?;
+    ensure!(caller.get("recent")?.context("the key is there")?.value == value);
+    Ok(())
+}
+
+#[test]
+fn logs_with_different_holes_complete_each_other() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &[])?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    // The last write puts a whole frame after the others.
+    for key in ["large0", "large1", "large2", "last"] {
+        caller.put(key, marked(key, 0).repeat(2))?;
+        caller.ensure_same_hashes()?;
+    }
+    (0..3).try_for_each(|member| cluster.member(member).kill())?;
+    for (member, data_dir) in directories(&cluster).iter().enumerate() {
+        flip_text(&data_dir.join("member/wal"), &format!("<LARGE{member}>"))?;
+        flip_text(&data_dir.join("member/wal"), &format!("<LARGE{}>", (member + 1) % 3))?;
+    }
+    let folder = memory_folder()?;
+    let (code, said) = salvage(&directories(&cluster)[..2], None)?;
+    ensure!(code == Some(1) && said.contains("missing: log entries"), "{said}");
+    let file = folder.path().join("salvaged.db");
+    assert_eq!(salvage(&directories(&cluster), Some(&file))?.0, Some(0));
+    assert_eq!(keys_in(&file)?, ["large0", "large1", "large2"]);
+
+    (0..2).try_for_each(|member| cluster.member(member).spawn())?;
+    cluster.members()[0].wait_log("no member that responds has entry")?;
+    cluster.member(2).spawn()?;
+    for member in cluster.members() {
+        member.wait_log("the log is whole again")?;
+        wait::until("it serves", || Ok(caller.all(member.client_url(), "large").is_ok()))?;
+        assert_eq!(caller.all(member.client_url(), "large")?.0.len(), 3);
+    }
+    caller.ensure_same_hashes()
+}
+
+#[test]
+fn files_that_are_deleted_under_a_running_member_come_back() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    start_all(&mut cluster)?;
+    let data_dir = directories(&cluster).remove(0);
+    let is_hit = |path: &PathBuf| {
+        let name = path.to_string_lossy();
+        name.contains("/values/")
+            || [".seg", "/db", "CURRENT", "member/FORMAT"].iter().any(|it| name.ends_with(it))
+    };
+    files_below(&data_dir)?.into_iter().filter(is_hit).try_for_each(fs::remove_file)?;
+    caller.put("after", "the deletion")?;
+    cluster.members()[0].wait_log("freed disk space")?;
+    caller.put("last", "write")?;
+    cluster.member(0).kill()?;
+    start_all(&mut cluster)?;
+    assert_eq!(caller.all(&cluster.endpoints()[0], "large")?.0.len(), 3);
+    ensure!(caller.get("after")?.is_some() && caller.get("last")?.is_some(), "a write is lost");
+    Ok(())
+}
+
+#[test]
+fn a_deleted_secret_leaves_the_state_with_a_defragmentation() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let (caller, endpoint) = (Caller::new(&cluster.endpoints())?, cluster.endpoints().remove(0));
+    let data_dir = directories(&cluster).remove(0);
+    let secret = "the old password";
+    let has_secret = || {
+        let has_it =
+            |path| fs::read(path).is_ok_and(|it| it.windows(16).any(|it| it == secret.as_bytes()));
+        anyhow::Ok(files_below(&state_dir(&data_dir)?)?.into_iter().any(has_it))
+    };
+    for number in 0..20 {
+        caller.put("old", [secret.as_bytes(), &object(5 * number)].concat())?;
+    }
+    caller.put("small", secret)?;
+    for number in 0..500 {
+        caller.put(&format!("new{number}"), object(5 * number))?;
+    }
+    run_all(&cluster, &["defrag", "del old", "del small"])?;
+    ensure!(has_secret()?, "the state never had it");
+    run_all(&cluster, &[&format!("compact {}", caller.put("last", "")?), "defrag"])?;
+    ensure!(!has_secret()?, "the state still has it");
+    let bytes = kvd_tests::values::file_bytes(&kvd_tests::values::value_files(&data_dir)?)?;
+    ensure!(bytes < 500 * 400, "values take {bytes} bytes without their dictionary");
+    cluster.member(0).kill()?;
+    start_all(&mut cluster)?;
+    ensure!(caller.all(&endpoint, "new")?.0.iter().all(|kv| kv.value.len() == object(0).len()));
+    Ok(())
+}
