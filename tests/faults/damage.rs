@@ -137,6 +137,45 @@ fn a_single_member_loses_only_the_damaged_value() -> Result<()> {
     run_all(&cluster, &[&format!("compact {revision}"), "endpoint damage", &save])
 }
 
+/// The others can send it no state before they have their value back.
+#[test]
+fn a_member_that_waits_for_a_state_offers_its_own_values() -> Result<()> {
+    for lost in ["member/CURRENT", "member/wal"] {
+        let (mut cluster, caller) = stopped(3)?;
+        let directories = directories(&cluster);
+        directories[..2].iter().try_for_each(|data_dir| flip_text(data_dir, "<LARGE0>"))?;
+        let lost = directories[2].join(lost);
+        fs::remove_file(&lost).or_else(|_| fs::remove_dir_all(&lost))?;
+        start_all(&mut cluster)?;
+        for endpoint in cluster.endpoints() {
+            assert_eq!(
+                wait::ok("it has the values", || caller.all(&endpoint, "large"))?.0.len(),
+                3
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn salvage_reports_a_history_that_a_forced_cluster_lacks() -> Result<()> {
+    let (mut cluster, _) = stopped(3)?;
+    (1..3).try_for_each(|member| cluster.member(member).spawn())?;
+    let two = Caller::new(&cluster.endpoints()[1..])?;
+    wait::ok("two members accept a write", || two.put("later", "write"))?;
+    (1..3).try_for_each(|member| cluster.member(member).terminate().map(drop))?;
+    cluster.member(0).arguments_mut().push("--force-new-cluster".to_owned());
+    cluster.member(0).restart()?;
+    // Its term passes that of the others.
+    for _ in 0..3 {
+        cluster.member(0).restart()?;
+    }
+    cluster.member(0).terminate()?;
+    let (code, said) = salvage(&directories(&cluster), None)?;
+    ensure!(code == Some(1) && said.contains("does not continue"), "{said}");
+    Ok(())
+}
+
 #[test]
 fn the_log_is_a_copy_too() -> Result<()> {
     let (mut cluster, caller) = stopped(1)?;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use kvd_kit::cluster::{Cluster, Program, memory_folder};
 use kvd_kit::{programs, settings, wait};
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::metrics::{forget_log, metric, sent_bytes};
+use kvd_tests::fault::metrics::{forget_log, metric};
 use kvd_tests::values::{files_below, noise, object, state_dir};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -27,8 +27,9 @@ fn flip(path: &Path, at: u64) -> Result<()> {
     Ok(file.write_all_at(&[byte[0] ^ 1 << (at % 8)], at)?)
 }
 
-/// Flips bits in the files of values and the shards, each byte alike.
-fn flip_in_state(data_dir: &Path, random: &mut StdRng) -> Result<()> {
+/// Flips bits in the files of values and the shards, each byte alike. Each member spares another third of each file, so that
+/// no value is hit on all three.
+fn flip_in_state(data_dir: &Path, member: u64, random: &mut StdRng) -> Result<()> {
     let state = state_dir(data_dir)?;
     let mut files =
         [files_below(&state.join("values"))?, files_below(&state.join("shards"))?].concat();
@@ -40,9 +41,22 @@ fn flip_in_state(data_dir: &Path, random: &mut StdRng) -> Result<()> {
         let mut at = random.random_range(0..files.iter().map(length).sum::<u64>());
         let has_it = |path: &&PathBuf| at.checked_sub(length(path)).map(|rest| at = rest).is_none();
         let path = files.iter().find(has_it).context("a file has shrunk")?;
-        flip(path, at)?;
+        let bytes = length(path);
+        flip(path, (at * 2 / 3 + member * bytes / 3) % bytes)?;
     }
     Ok(())
+}
+
+/// The bytes that all members have sent to each other.
+fn sent_bytes(cluster: &Cluster) -> Result<u64> {
+    let mut sum = 0;
+    for endpoint in cluster.endpoints() {
+        let metrics = kvd_tests::http::ask(&endpoint, "GET", "/metrics", "")?.body;
+        let lines =
+            metrics.lines().filter(|it| it.starts_with("etcd_network_peer_sent_bytes_total"));
+        sum += lines.filter_map(|it| it.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>();
+    }
+    Ok(sum)
 }
 
 #[test]
@@ -63,7 +77,9 @@ fn a_hundred_flipped_bits_on_each_member_fail_no_request() -> Result<()> {
     }
     caller.ensure_same_hashes()?;
     let mut random = StdRng::seed_from_u64(settings::seeds(1).start);
-    cluster.members().iter().try_for_each(|it| flip_in_state(it.data_dir(), &mut random))?;
+    for (number, member) in (0..).zip(cluster.members()) {
+        flip_in_state(member.data_dir(), number, &mut random)?;
+    }
 
     let (sent, is_done) = (sent_bytes(&cluster)?, AtomicBool::new(false));
     let writes = std::thread::scope(|scope| {
@@ -84,7 +100,9 @@ fn a_hundred_flipped_bits_on_each_member_fail_no_request() -> Result<()> {
         let read = reads.try_for_each(read);
         is_done.store(true, Ordering::Relaxed);
         read.and(writer.join().expect("the writer does not panic"))
-    })?;
+    });
+    let tails = || Vec::from_iter(cluster.members().iter().map(|it| it.tail())).join("\n\n");
+    let writes = writes.with_context(tails)?;
     let per_bit = (sent_bytes(&cluster)? - sent) / (3 * FLIPS);
     for member in cluster.members() {
         let url = member.client_url();
@@ -94,7 +112,7 @@ fn a_hundred_flipped_bits_on_each_member_fail_no_request() -> Result<()> {
         ensure!(!member.log().iter().any(|line| line.contains("restarting")), "{}", member.tail());
     }
     eprintln!("{batches} MB; {per_bit} bytes sent for each bit, those of {writes} writes included");
-    ensure!(per_bit < 1_000_000);
+    ensure!((1..1_000_000).contains(&per_bit));
     caller.ensure_same_hashes()
 }
 

@@ -14,7 +14,7 @@ pub fn kvctl(endpoints: &[String], arguments: &str) -> anyhow::Result<(bool, Str
     command.env("KVCTL_COMMAND_TIMEOUT", format!("{}s", TIMEOUT.as_secs()));
     let output = command.stdin(Stdio::null()).output()?;
     let text = [output.stdout, output.stderr].concat();
-    Ok((output.status.success(), String::from_utf8(text)?))
+    Ok((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
 }
 
 /// Runs commands of kvctl, all of which must succeed.

@@ -25,7 +25,7 @@ use kvd_core::range::KeyRange;
 use kvd_core::state::State;
 use kvd_core::view::{Access, Hole, PeerCopy, ReadError};
 use kvd_etcd_files::Plan;
-use kvd_storage::log::LogEntry;
+use kvd_storage::log::{LogEntry, Remains};
 use ring::digest;
 use tempfile::TempDir;
 
@@ -69,6 +69,17 @@ pub enum Missing {
         /// The revision before them.
         revision: Revision,
     },
+    /// The history of a directory is another one, as after `--force-new-cluster`.
+    #[error(
+        "writes in {} up to its entry {entry}, which the newest history does not continue; salvage that directory \
+         without the others to read them", directory.display()
+    )]
+    Fork {
+        /// The directory.
+        directory: PathBuf,
+        /// Its last committed entry.
+        entry: Index,
+    },
     /// Too few logs have an end that is certain.
     #[error("perhaps writes after revision {0}: the end of the log is lost or damaged")]
     End(Revision),
@@ -102,8 +113,8 @@ impl Salvage {
         );
         let (open, missing) = Default::default();
         let mut salvage = Self { sources, best: 0, open, missing, _scratch: scratch };
-        let chain = salvage.replay()?;
-        salvage.find_missing(&chain)?;
+        salvage.replay()?;
+        salvage.find_missing()?;
         Ok(salvage)
     }
 
@@ -143,11 +154,19 @@ impl Salvage {
         Ok(state.view().revision())
     }
 
-    /// Brings all states as far as they get. Returns the ids of the entries on their way.
-    fn replay(&mut self) -> anyhow::Result<Vec<LogId>> {
-        let ids = self.sources.iter().flat_map(Source::logs).flat_map(|log| log.ids());
-        let links: Links = ids.map(|(id, previous)| (id, previous.unwrap_or_default())).collect();
+    /// Brings all states as far as they get.
+    fn replay(&mut self) -> anyhow::Result<()> {
+        for at in 0..self.sources.len() {
+            let source = &self.sources[at];
+            let mut own =
+                chain::longest([source.state.applied()].into_iter(), &links(source.logs()));
+            // Its further entries may have been replaced.
+            own.retain(|id| *id <= source.committed());
+            self.follow(at, &own, false)?;
+        }
+        let links = links(self.sources.iter().flat_map(Source::logs));
         let chain = chain::longest(self.sources.iter().map(|it| it.state.applied()), &links);
+        self.find_forks(&chain, &links);
         for at in 0..self.sources.len() {
             self.follow(at, &chain, false)?;
             let Source { state, holding, .. } = &mut self.sources[at];
@@ -155,12 +174,31 @@ impl Salvage {
             holding.state = Some(reached).filter(|_| state.applied().index > Index(0));
         }
         for at in 0..self.sources.len() {
-            self.fill(at, &chain)?;
+            self.fill(at)?;
             self.follow(at, &chain, true)?;
         }
         // A state may have reached a value only now.
-        (0..self.sources.len()).try_for_each(|at| self.fill(at, &chain))?;
-        Ok(chain)
+        (0..self.sources.len()).try_for_each(|at| self.fill(at))
+    }
+
+    /// Notes the directories that have committed an entry which is not before the chain's end.
+    fn find_forks(&mut self, chain: &[LogId], links: &Links) {
+        let Some(&end) = chain.last() else { return };
+        let before = Vec::from_iter(std::iter::successors(Some(end), |id| links.get(id).copied()));
+        let oldest = before.last().unwrap_or(&end).index;
+        let views = Vec::from_iter(self.sources.iter().map(|it| it.state.view()));
+        for source in &mut self.sources {
+            let (committed, member) = (source.committed(), source.holding.member);
+            // Where the logs do not reach, only a removal shows that the others have gone another way.
+            let is_removed = |id| views.iter().any(|view| view.members().removed.contains(&id));
+            source.is_forked = committed < end
+                && !before.contains(&committed)
+                && (committed.index >= oldest || member.is_some_and(is_removed));
+            if source.is_forked {
+                let directory = source.holding.directory.clone();
+                self.missing.push(Missing::Fork { directory, entry: committed.index });
+            }
+        }
     }
 
     /// Has a state apply the entries of the chain, from its own log or from all, until one is missing or needs a damaged value.
@@ -183,23 +221,18 @@ impl Salvage {
     }
 
     /// Replaces the damaged blocks of a state whose records are all somewhere else.
-    fn fill(&mut self, at: usize, chain: &[LogId]) -> anyhow::Result<()> {
-        for hole in self.search(at, chain)?.into_iter().filter(Hole::is_filled) {
+    fn fill(&mut self, at: usize) -> anyhow::Result<()> {
+        for hole in self.search(at)?.into_iter().filter(Hole::is_filled) {
             self.sources[at].state.fill(hole)?;
         }
         Ok(())
     }
 
     /// The damaged blocks of a state, with all records that the other states and the logs have.
-    fn search(&self, at: usize, chain: &[LogId]) -> anyhow::Result<Vec<Hole>> {
+    fn search(&self, at: usize) -> anyhow::Result<Vec<Hole>> {
         let view = self.sources[at].state.view();
         let mut holes = holes(&view)?;
-        // A state beside the chain has applied entries that were never committed.
-        let is_on_chain = |it: &&Source| {
-            let applied = it.state.applied();
-            chain.binary_search(&applied).is_ok() || Some(&applied) < chain.first()
-        };
-        for other in self.sources.iter().filter(is_on_chain).map(|it| it.state.view()) {
+        for other in self.sources.iter().filter(|it| !it.is_forked).map(|it| it.state.view()) {
             for hole in &mut holes {
                 for change in Vec::from_iter(hole.stubs().map(|stub| stub.change)) {
                     if let PeerCopy::Whole(bytes) = other.copy(change)? {
@@ -208,26 +241,18 @@ impl Salvage {
                 }
             }
         }
-        for log in self.sources.iter().flat_map(Source::logs) {
-            for (id, _) in log.ids() {
-                if !holes.iter().all(Hole::is_filled)
-                    && let Ok(Some(link)) = log.link(id)
-                {
-                    view.offer_puts(link.entry.payload, &mut holes);
-                }
-            }
-        }
+        self.sources.iter().flat_map(Source::logs).for_each(|it| it.offer_puts(&view, &mut holes));
         Ok(holes)
     }
 
-    fn find_missing(&mut self, chain: &[LogId]) -> anyhow::Result<()> {
+    fn find_missing(&mut self) -> anyhow::Result<()> {
         let rank = |at: &usize| {
             let view = self.sources[*at].state.view();
             (view.at(), std::cmp::Reverse(view.damaged_count()))
         };
         self.best = (0..self.sources.len()).max_by_key(rank).context("no directory is given")?;
         let view = self.sources[self.best].state.view();
-        self.open = self.search(self.best, chain)?;
+        self.open = self.search(self.best)?;
         let mut lost = view.lost(usize::MAX);
         lost.extend(self.open.iter().flat_map(Hole::stubs).map(|stub| *stub.lost()));
         for lost in lost {
@@ -252,6 +277,10 @@ impl Salvage {
         }
         Ok(())
     }
+}
+
+fn links<'a>(logs: impl Iterator<Item = &'a Remains>) -> Links {
+    logs.flat_map(Remains::ids).map(|(id, previous)| (id, previous.unwrap_or_default())).collect()
 }
 
 fn entry_in(sources: &[Source], id: LogId) -> Option<LogEntry> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvd_core::ids::ChangeId;
+use kvd_core::ids::{ChangeId, LogId};
 use kvd_core::state::State;
 use kvd_core::view::{Hole, ReadError, View};
 use kvd_storage::datadir::{Stopped, open_copy};
@@ -19,9 +19,13 @@ pub(super) struct Source {
     pub(super) holding: Holding,
     /// The newest of its states that opens; an empty one if none does.
     pub(super) state: State,
+    /// The last entry in that state as it was stored.
+    checkpoint: LogId,
     pub(super) log: Option<Remains>,
     pub(super) older_logs: Vec<Remains>,
     pub(super) found: Stopped,
+    /// Whether it has committed entries that the newest history lacks.
+    pub(super) is_forked: bool,
 }
 
 impl Source {
@@ -42,7 +46,9 @@ impl Source {
             match open_copy(path, &scratch.join(number.to_string())) {
                 Ok(opened) if opened.applied() > state.applied() => state = opened,
                 Ok(_) => {}
-                Err(OpenError::Broken { reason }) => damage.push(format!("{name}: {reason}")),
+                Err(OpenError::Broken { reason }) => {
+                    damage.push(format!("{name}, which cannot be opened: {reason}"));
+                }
                 Err(error) => return Err(error).context(name.to_string()),
             }
         }
@@ -60,7 +66,9 @@ impl Source {
         match &log {
             None => damage.push("no log".to_owned()),
             Some(log) => {
-                damage.extend(log.hole().map(|hole| format!("log entry {}", hole.index)));
+                for run in log.unreadable().chunk_by(|one, next| one.next() == *next) {
+                    damage.push(format!("log entries {} to {}", run[0], run[run.len() - 1]));
+                }
                 damage.extend((!log.is_end_certain()).then(|| "the end of the log".to_owned()));
             }
         }
@@ -72,7 +80,21 @@ impl Source {
             state: None,
             damage,
         };
-        Ok(Self { holding, state, log, older_logs, found })
+        Ok(Self {
+            holding,
+            checkpoint: state.applied(),
+            state,
+            log,
+            older_logs,
+            found,
+            is_forked: false,
+        })
+    }
+
+    /// The newest entry that it knows to be committed.
+    pub(super) fn committed(&self) -> LogId {
+        let noted = self.log.as_ref().and_then(|log| log.state().committed);
+        noted.unwrap_or_default().max(self.checkpoint)
     }
 
     pub(super) fn logs(&self) -> impl Iterator<Item = &Remains> {

@@ -101,7 +101,8 @@ pub fn open(
 
     let readers = ReaderPool::new(world.threads);
     let fence = Fence::new();
-    let damage = Damage::new(config.limits.request_timeout());
+    // The client has time left to ask another member, or to show the reason.
+    let damage = Damage::new(config.limits.request_timeout() / 2);
     let rate = SNAPSHOT_BYTES_PER_SECOND;
     let sender = SnapshotSender::new(readers.clone(), rate, fence.clone(), damage.clone());
     let peer_side = Arc::new(PeerSide::new(peer_side::Parts {
@@ -116,6 +117,10 @@ pub fn open(
         fence: fence.clone(),
         meters: world.meters.peers.clone(),
     }));
+    // A state that was set aside may still be taken back, and have the last copy of a value.
+    if facts.opened.as_ref().is_some_and(|opened| opened.broken.is_none()) {
+        peer_side.serve_interim(Some(state.view()));
+    }
     if !facts.is_forced() {
         peer_side.note_dropped(facts.markers.dropped.clone());
     }
@@ -450,6 +455,7 @@ impl Starting {
         self.facts.search.as_mut().expect("the plan asks for sources first").tried_own = true;
         let stores = Arc::clone(&self.world.stores);
         let state = self.blocking(move || stores.take_back()).await??;
+        self.peer_side.serve_interim(Some(self.state.view()));
         state.map_or(Ok(()), |state| self.replace_state(state))
     }
 
@@ -479,6 +485,7 @@ impl Starting {
     fn replace_state(&mut self, state: State) -> Result<(), StartError> {
         self.facts.state =
             StateFacts { is_replacement: true, ..state_facts(&state, &self.world, self.own)? };
+        self.peer_side.serve_interim(Some(state.view()));
         self.state = state;
         Ok(())
     }

@@ -124,6 +124,8 @@ impl<'a> Parts<'a> {
             checkpoints: applying.checkpoints.clone(),
             peers: self.peers.clone(),
             log: self.log.clone(),
+            disk: Arc::clone(&world.disk),
+            wal: world.wal.clone(),
             stores: Arc::clone(&world.stores),
             readers: ReaderPool::of(world.threads, "repair", 1, 0),
             fatal: world.fatal.clone(),

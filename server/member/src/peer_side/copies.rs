@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_core::ids::{ChangeId, LogId, Revision};
 use kvd_core::limits::BLOCK_RECORDS_MAX;
-use kvd_core::view::PeerCopy;
+use kvd_core::view::{PeerCopy, View};
 use kvd_proto::peer::{self, record_copy};
 use kvd_storage::log::{Link, LogError, Remains};
 use tonic::Status;
@@ -25,12 +25,20 @@ impl PeerSide {
         let _set_before = self.remains.set(remains);
     }
 
+    /// Lets the other members fetch the records of a state that this one does not run on. They may need these to send it
+    /// a whole state.
+    pub(crate) fn serve_interim(&self, view: Option<View>) {
+        *self.interim.lock().unwrap_or_else(PoisonError::into_inner) = view;
+    }
+
     /// This member's copies of some records.
     pub async fn fetch_records(
         &self,
         request: peer::FetchRecordsRequest,
     ) -> Result<peer::FetchRecordsReply, Status> {
-        let view = self.state.get().ok_or_else(starting)?.published().view();
+        let interim = || self.interim.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let view = self.state.get().map(|state| state.published().view()).or_else(interim);
+        let view = view.ok_or_else(starting)?;
         if request.changes.len() > BLOCK_RECORDS_MAX {
             return Err(Status::invalid_argument("more records than a block has"));
         }
@@ -48,8 +56,10 @@ impl PeerSide {
         };
         let read = move || request.changes.iter().map(copy).collect::<Result<_, Status>>();
         let copies = self.parts.readers.run(read).await.ok_or_else(starting)??;
-        let last = self.parts.log.as_ref().and_then(|log| log.state().last).unwrap_or_default();
-        self.unless_fenced(peer::FetchRecordsReply { copies, applied, last: last.index.0 })
+        let log = self.parts.log.as_ref().map(|log| log.state()).unwrap_or_default();
+        let continues_state = log.purged.is_none_or(|purged| purged.index.0 <= applied);
+        let last = log.last.filter(|_| continues_state).map_or(applied, |last| last.index.0);
+        self.unless_fenced(peer::FetchRecordsReply { copies, applied, last })
     }
 
     /// An entry with the ones before it, as far as this member can read them.

@@ -7,7 +7,7 @@ mod fork;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Arc, Mutex, Once, OnceLock};
 use std::time::Duration;
 
 use futures_util::Stream;
@@ -15,6 +15,7 @@ use kvd_core::command::Membership;
 use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::tables::{Member, Members};
+use kvd_core::view::View;
 use kvd_proto::members::ProgressReply;
 use kvd_proto::peer;
 use kvd_storage::log::RaftLog;
@@ -74,6 +75,8 @@ pub struct PeerSide {
     repairs_log: AtomicBool,
     /// What can be read of this member's log, if that is damaged.
     remains: OnceLock<SharedRemains>,
+    /// The state that this member has while it waits for another, or for its log.
+    interim: Mutex<Option<View>>,
     other_receiver_logged: Once,
 }
 
@@ -104,6 +107,7 @@ impl PeerSide {
             running: OnceLock::new(),
             repairs_log: AtomicBool::new(false),
             remains: OnceLock::new(),
+            interim: Mutex::default(),
             other_receiver_logged: Once::new(),
         }
     }
@@ -164,6 +168,7 @@ impl PeerSide {
     /// Begins to serve the calls that need the state.
     pub(crate) fn serve_state(&self, applier: Applier) {
         assert!(self.state.set(applier).is_ok(), "a process opens its state once");
+        self.serve_interim(None);
     }
 
     /// Begins to serve the calls that need consensus.

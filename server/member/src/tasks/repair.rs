@@ -6,6 +6,7 @@
 
 mod verdict;
 
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::StreamExt as _;
@@ -16,7 +17,8 @@ use kvd_core::ids::{ChangeId, Index, MemberId};
 use kvd_core::outcome::Lost;
 use kvd_core::view::{Hole, Record};
 use kvd_proto::peer::{self, FetchRecordsReply, FetchRecordsRequest, record_copy};
-use kvd_storage::log::RaftLog;
+use kvd_storage::fs::Disk;
+use kvd_storage::log::{RaftLog, Remains};
 use prost::Message as _;
 use tonic::Code;
 
@@ -24,7 +26,6 @@ use self::verdict::{Own, Said, Verdict, verdict};
 use super::reclaim::fatal;
 use crate::apply::{Applier, Repack};
 use crate::fatal::{FatalSignal, Restart};
-use crate::limits::SNAPSHOT_PIECE_BYTES;
 use crate::peer::pool::{CallError, Lane, Peers};
 use crate::raft::Checkpoints;
 use crate::request::{ReclaimError, Writer};
@@ -38,6 +39,9 @@ pub(crate) struct Repair {
     pub(crate) checkpoints: Checkpoints,
     pub(crate) peers: Peers,
     pub(crate) log: RaftLog,
+    /// The disk and the folder of the log.
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) wal: PathBuf,
     pub(crate) stores: Arc<dyn Stores>,
     /// Its own thread, so that a repair does not wait behind clients.
     pub(crate) readers: ReaderPool,
@@ -159,20 +163,19 @@ impl Repair {
         Ok(hole.is_filled())
     }
 
-    /// Offers the holes all puts that are still in the log. A part that cannot be read only ends the search.
+    /// Offers the holes all puts that are still in the log's files, purged or not, unless the last round has done so.
     async fn search_log(&self, mut holes: Vec<Hole>) -> Result<Vec<Hole>, ReclaimError> {
-        let (log, view) = (self.log.clone(), self.applier.published().view());
         let searched = self.applier.damage().findings().missing.clone();
-        let is_open = move |hole: &Hole| hole.stubs().any(|stub| !searched.contains(&stub.lost()));
+        if holes.iter().flat_map(Hole::stubs).all(|stub| searched.contains(&stub.lost())) {
+            return Ok(holes);
+        }
+        let (disk, wal) = (Arc::clone(&self.disk), self.wal.clone());
+        let view = self.applier.published().view();
         self.blocking(move || {
-            let mut next = Index(0);
-            while holes.iter().any(&is_open)
-                && let Ok(entries) = log.read(next, view.at().index.next(), SNAPSHOT_PIECE_BYTES)
-                && let Some(last) = entries.last()
-            {
-                next = last.log_id.index.next();
-                entries.into_iter().for_each(|entry| view.offer_puts(entry.payload, &mut holes));
-            }
+            // The log goes on meanwhile, so a segment may vanish.
+            let remains =
+                Remains::read(Arc::clone(&disk), &wal).or_else(|_| Remains::read(disk, &wal));
+            remains.iter().for_each(|remains| remains.offer_puts(&view, &mut holes));
             holes
         })
         .await

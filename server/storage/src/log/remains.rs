@@ -12,12 +12,13 @@
 mod rewrite;
 mod scan;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_core::ids::LogId;
+use kvd_core::ids::{Index, LogId};
+use kvd_core::view::{Hole, View};
 
 use super::contents::{EntryLocation, index_of};
 use super::read::read_one;
@@ -90,6 +91,26 @@ impl Remains {
     /// The ids of all entries that can be read, each with the one before it.
     pub fn ids(&self) -> impl Iterator<Item = (LogId, Option<LogId>)> {
         self.entries.iter().map(|(id, kept)| (*id, kept.previous))
+    }
+
+    /// The indexes of the log's entries that cannot be read.
+    #[must_use]
+    pub fn unreadable(&self) -> Vec<Index> {
+        let present = BTreeSet::from_iter(self.entries.keys().map(|id| id.index));
+        let (first, hole) = (index_of(self.state.purged) + 1, self.hole());
+        let older = (first..index_of(hole)).map(Index).filter(|index| !present.contains(index));
+        older.chain(hole.map(|hole| hole.index)).collect()
+    }
+
+    /// Offers damaged blocks of a state the values that these entries put. Reads from the device.
+    pub fn offer_puts(&self, view: &View, holes: &mut [Hole]) {
+        for id in self.entries.keys().rev() {
+            if !holes.iter().all(Hole::is_filled)
+                && let Ok(Some(link)) = self.link(*id)
+            {
+                view.offer_puts(link.entry.payload, holes);
+            }
+        }
     }
 
     /// Takes an entry of another log. It counts only if the chain names its id.

@@ -50,6 +50,10 @@ impl Pattern {
     fn has_copy(self, write: usize) -> bool {
         (0..NAMES.len()).any(|member| !self.damages(member, write))
     }
+
+    fn has_all_copies(self) -> bool {
+        (0..WRITES).all(|write| self.has_copy(write))
+    }
 }
 
 fn key(write: usize) -> String {
@@ -96,7 +100,11 @@ impl Stage {
             scene.write_some();
         }
         scene.pause(true);
-        Self::stopped(scene, 4000, Machine::rot_value)
+        // A segment may still hold an entry that is purged, and that is a copy too.
+        Self::stopped(scene, 4000, |machine, mark| {
+            machine.rot_entry(mark);
+            machine.rot_value(mark)
+        })
     }
 
     fn stopped(mut scene: Scene, noise_bytes: usize, rot: fn(&Machine, &str) -> bool) -> Self {
@@ -104,6 +112,20 @@ impl Stage {
         (0..NAMES.len()).for_each(|member| scene.end(member, None));
         let images = scene.machines.iter().map(|machine| machine.image(0)).collect();
         Self { scene, images, noise_bytes, rot }
+    }
+
+    /// Plays the patterns. Each call of a client leaves a host that slows the simulation, so the stage is often new.
+    fn play(new: fn() -> Self, check: fn(&mut Self, Pattern)) {
+        let patterns = Vec::from_iter(Pattern::some());
+        for patterns in patterns.chunks(6) {
+            let mut stage = new();
+            for &pattern in patterns {
+                eprintln!("{pattern:?}");
+                stage.start(pattern, &[0, 1, 2]);
+                check(&mut stage, pattern);
+            }
+        }
+        eprintln!("recovered {}", patterns.iter().filter(|it| it.has_all_copies()).count());
     }
 
     /// Starts these members as they were, with this damage.
@@ -152,30 +174,22 @@ fn write_all(scene: &mut Scene, noise_bytes: usize) {
 }
 
 fn a_log_is_whole_again_if_each_entry_has_a_copy() {
-    let (mut stage, mut recovered) = (Stage::of_log(), 0);
-    for pattern in Pattern::some() {
-        eprintln!("{pattern:?}");
-        stage.start(pattern, &[0, 1, 2]);
-        if !(0..WRITES).all(|write| pattern.has_copy(write)) {
+    Stage::play(Stage::of_log, |stage, pattern| {
+        if !pattern.has_all_copies() {
             stage.scene.pass(WHILE);
             assert!(stage.scene.machines.iter().all(|it| it.node().is_none()), "a member runs");
-            continue;
+            return;
         }
         stage.scene.until("all serve", |machines| machines.iter().all(serves));
         for (member, write) in (0..NAMES.len()).flat_map(|it| (0..WRITES).map(move |w| (it, w))) {
             stage.ensure_served(member, write);
         }
         assert!(!stage.scene.machines.iter().any(Machine::has_log_aside), "a log was given up");
-        recovered += 1;
-    }
-    eprintln!("recovered {recovered}");
+    });
 }
 
 fn a_value_is_lost_only_if_it_has_no_copy() {
-    let (mut stage, mut recovered) = (Stage::of_values(), 0);
-    for pattern in Pattern::some() {
-        eprintln!("{pattern:?}");
-        stage.start(pattern, &[0, 1, 2]);
+    Stage::play(Stage::of_values, |stage, pattern| {
         stage.scene.until("all serve", |machines| machines.iter().all(serves));
         let lives = Vec::from_iter(stage.scene.machines.iter().map(Machine::lives));
         for (member, write) in (0..NAMES.len()).flat_map(|it| (0..WRITES).map(move |w| (it, w))) {
@@ -185,9 +199,7 @@ fn a_value_is_lost_only_if_it_has_no_copy() {
             }
         }
         assert!(stage.scene.machines.iter().map(Machine::lives).eq(lives), "a member restarted");
-        recovered += u64::from((0..WRITES).all(|write| pattern.has_copy(write)));
-    }
-    eprintln!("recovered {recovered}");
+    });
 }
 
 /// Two members with the same damage, and without the third.

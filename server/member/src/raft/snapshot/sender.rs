@@ -161,7 +161,7 @@ impl Sender {
         let (chunks, receiver) = mpsc::channel(PIECES_QUEUED);
         let sender = self.clone();
         tokio::spawn(async move {
-            let mut waits_since = None;
+            let mut has_waited = false;
             // The receiver refuses a stream that ends without its end piece.
             while !sender.fence.is_raised() {
                 let begin = Instant::now();
@@ -174,9 +174,9 @@ impl Sender {
                 let data = match chunk {
                     Ok(Some(data)) => data,
                     Ok(None) => return,
-                    Err(ReadError::Damaged(_))
-                        if sender.damage.wait(&mut waits_since).await.is_ok() =>
-                    {
+                    // Only once, because the receiver may have the copy, in a state that it takes back after a failure.
+                    Err(ReadError::Damaged(_)) if !std::mem::replace(&mut has_waited, true) => {
+                        sender.damage.next_round().await;
                         continue;
                     }
                     Err(error) => {
@@ -184,7 +184,7 @@ impl Sender {
                         return;
                     }
                 };
-                waits_since = None;
+                has_waited = false;
                 let bytes = data.len() as u64;
                 for counter in [&sender.sent_bytes, &sent_bytes] {
                     counter.fetch_add(bytes, Ordering::Relaxed);

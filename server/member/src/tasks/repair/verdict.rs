@@ -43,10 +43,9 @@ pub(super) fn verdict(own: Own, others: &[Said]) -> Verdict {
     let may_be_silent = own.is_given_up || active(Mutant::LostWithoutAsking);
     let has_none = |said: &Said| *said == Said::Lacks || (*said == Said::Nothing && may_be_silent);
     let is_last = others.iter().all(has_none);
-    if others.contains(&Said::Outdated)
-        || (own.is_blocked && own.is_behind)
-        || (is_last && own.has_whole_log)
-    {
+    // A restart costs the cluster a member, so it is only for one that could not go on.
+    let may_be_behind = own.is_behind || others.contains(&Said::Outdated);
+    if (own.is_blocked && may_be_behind) || (is_last && own.has_whole_log) {
         Verdict::Rebuild
     } else if is_last && !own.is_blocked {
         Verdict::Declare
@@ -71,7 +70,8 @@ mod tests {
             (usual, &[Lacks, Lacks], Declare),
             (usual, &[Lacks, Nothing], Wait),
             (usual, &[Lacks, Elsewhen], Wait),
-            (usual, &[Lacks, Outdated], Rebuild),
+            (given_up, &[Lacks, Outdated], Wait),
+            (blocked, &[Lacks, Outdated], Rebuild),
             (given_up, &[Lacks, Nothing], Declare),
             (given_up, &[Elsewhen, Nothing], Wait),
             (Own { has_whole_log: true, ..usual }, &[Lacks], Rebuild),
