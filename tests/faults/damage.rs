@@ -157,6 +157,28 @@ fn a_member_that_waits_for_a_state_offers_its_own_values() -> Result<()> {
     Ok(())
 }
 
+/// The second start finds an empty state, which does not prove that the member lacks the value.
+#[test]
+fn a_state_that_an_earlier_start_set_aside_may_have_the_last_copy() -> Result<()> {
+    let (mut cluster, caller) = stopped(3)?;
+    let directories = directories(&cluster);
+    directories[..2].iter().try_for_each(|data_dir| flip_text(data_dir, "<LARGE0>"))?;
+    let state = state_dir(&directories[2])?;
+    // As an older release leaves a state that it could not open.
+    fs::write(state.join("OPENING"), "")?;
+    fs::rename(&state, state.with_extension("broken-1"))?;
+    let member = cluster.member(2);
+    member.spawn()?;
+    let waits = || Ok(member.log().iter().any(|line| line.contains("no usable checkpoint")));
+    wait::until("it looks for a state", waits)?;
+    member.kill()?;
+    start_all(&mut cluster)?;
+    for endpoint in cluster.endpoints() {
+        assert_eq!(wait::ok("it has the values", || caller.all(&endpoint, "large"))?.0.len(), 3);
+    }
+    Ok(())
+}
+
 #[test]
 fn salvage_reports_a_history_that_a_forced_cluster_lacks() -> Result<()> {
     let (mut cluster, _) = stopped(3)?;

@@ -117,8 +117,9 @@ pub fn open(
         fence: fence.clone(),
         meters: world.meters.peers.clone(),
     }));
-    // A state that was set aside may still be taken back, and have the last copy of a value.
-    if facts.opened.as_ref().is_some_and(|opened| opened.broken.is_none()) {
+    // An empty state may stand in for one that was set aside, by this start or an earlier one. That one may have the last
+    // copy of a value, so the member says nothing before it has tried to take it back.
+    if state.view().at().index > Index(0) {
         peer_side.serve_interim(Some(state.view()));
     }
     if !facts.is_forced() {
@@ -455,8 +456,11 @@ impl Starting {
         self.facts.search.as_mut().expect("the plan asks for sources first").tried_own = true;
         let stores = Arc::clone(&self.world.stores);
         let state = self.blocking(move || stores.take_back()).await??;
-        self.peer_side.serve_interim(Some(self.state.view()));
-        state.map_or(Ok(()), |state| self.replace_state(state))
+        let Some(state) = state else {
+            self.peer_side.serve_interim(Some(self.state.view()));
+            return Ok(());
+        };
+        self.replace_state(state)
     }
 
     async fn fetch(
