@@ -35,7 +35,7 @@ use self::source::{Source, holes};
 /// Bytes of a snapshot that are written at once.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// What one directory has.
+/// A summary of one directory's content.
 #[derive(Clone, Debug)]
 pub struct Holding {
     /// As it was named.
@@ -118,12 +118,12 @@ impl Salvage {
         Ok(salvage)
     }
 
-    /// What each directory has, in the given order.
+    /// A summary of each directory, in the given order.
     pub fn holdings(&self) -> impl Iterator<Item = &Holding> {
         self.sources.iter().map(|source| &source.holding)
     }
 
-    /// What none of them has.
+    /// The data that no directory has.
     pub fn missing(&self) -> &[Missing] {
         &self.missing
     }

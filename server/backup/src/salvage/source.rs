@@ -1,4 +1,4 @@
-//! What one directory has: a state, and logs.
+//! The state and the logs of one directory.
 
 use std::io::ErrorKind;
 use std::path::Path;

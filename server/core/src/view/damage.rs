@@ -35,7 +35,7 @@ pub struct Hole {
     missing: Vec<(Record, u8)>,
 }
 
-/// What a member has of a record.
+/// A member's copy of a record, or the reason why it has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerCopy {
     /// The bytes of the record, verified.

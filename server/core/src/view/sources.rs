@@ -10,7 +10,7 @@ use crate::ids::{ChangeId, Index};
 use crate::limits::DICTIONARY_BYTES_MAX;
 use crate::mvcc::block::Stored;
 
-/// What a pass over the history has found so far.
+/// The findings of a pass over the history so far.
 #[derive(Debug)]
 pub struct Sources {
     /// The dictionaries that entries may use, and whose value was not found yet.

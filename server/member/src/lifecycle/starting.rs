@@ -52,7 +52,7 @@ pub struct Starting {
     readers: ReaderPool,
     /// `None` if it is damaged or missing.
     log: Option<RaftLog>,
-    /// What can be read of a damaged log, once that was asked for.
+    /// The readable part of a damaged log; it is read on first use.
     remains: Option<SharedRemains>,
     sender: SnapshotSender,
     damage: Damage,

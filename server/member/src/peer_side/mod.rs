@@ -73,7 +73,7 @@ pub struct PeerSide {
     dropped: OnceLock<BTreeMap<MemberId, LogId>>,
     running: OnceLock<Running>,
     repairs_log: AtomicBool,
-    /// What can be read of this member's log, if that is damaged.
+    /// The readable part of this member's log, if that is damaged.
     remains: OnceLock<SharedRemains>,
     /// The state that this member has while it waits for another, or for its log.
     interim: Mutex<Option<View>>,

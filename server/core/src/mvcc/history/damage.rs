@@ -11,7 +11,7 @@ use crate::mvcc::block::Block;
 use crate::mvcc::record::Record;
 use crate::outcome::Fatal;
 
-/// What the history knows of a block without reading it.
+/// The facts about a block that the history knows without reading it.
 #[derive(Clone, Debug)]
 pub(crate) struct DamagedBlock {
     id: BlockId,

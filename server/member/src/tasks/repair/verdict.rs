@@ -2,7 +2,7 @@
 
 use kvd_core::mutants::{Mutant, active};
 
-/// What another member has said about the record.
+/// Another member's answer about the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Said {
     /// Nothing: it may have the last copy.
