@@ -24,6 +24,9 @@ pub mod p521;
 mod pem;
 mod protocol;
 mod refusal;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;
 mod verify;
 
 #[cfg(test)]
