@@ -119,7 +119,7 @@ impl Source {
         })
     }
 
-    /// The serial numbers of the revoked certificates. The file has one or more lists in PEM format, or one in DER.
+    /// The serial numbers of the revoked certificates. The file has one or more lists, in PEM or DER format.
     pub fn revoked(&self) -> Result<BTreeSet<Vec<u8>>, FileError> {
         let bytes = self.read()?;
         let lists = self.blocks(&bytes, |label| label == "X509 CRL")?;
@@ -129,10 +129,19 @@ impl Source {
         }
         let mut serials = BTreeSet::new();
         for list in &lists {
-            let (_, list) = CertificateRevocationList::from_der(list)
-                .map_err(|_| self.error("the file is no revocation list in PEM or DER format"))?;
-            let revoked = list.iter_revoked_certificates();
-            serials.extend(revoked.map(|one| plain_serial(one.raw_serial())));
+            // The parser stops after one list. A dropped rest would let revoked certificates pass.
+            let mut rest = list.as_slice();
+            loop {
+                let (after, list) = CertificateRevocationList::from_der(rest).map_err(|_| {
+                    self.error("the file is no revocation list in PEM or DER format")
+                })?;
+                let revoked = list.iter_revoked_certificates();
+                serials.extend(revoked.map(|one| plain_serial(one.raw_serial())));
+                rest = after.trim_ascii_start();
+                if rest.is_empty() {
+                    break;
+                }
+            }
         }
         Ok(serials)
     }
