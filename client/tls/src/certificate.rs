@@ -4,14 +4,22 @@ use std::net::IpAddr;
 
 use rustls::pki_types::UnixTime;
 use x509_parser::asn1_rs::Tag;
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
+use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate};
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Name;
+
+use crate::der::{self, Form};
+use crate::shapes;
+
+/// A longer name is not written out in messages, because its numbers can take long to format.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// The owner, the names and the validity of a certificate. Times are seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The common name of the owner; empty if there is none. Of several, this is the last one, as in etcd.
+    /// The common name of the owner; empty if there is none, or if the owner's name is malformed. Of several, this is the
+    /// last one, as in etcd.
     pub common_name: String,
     /// The organisations of the owner.
     pub organizations: Vec<String>,
@@ -45,8 +53,7 @@ impl Certificate {
     }
 
     pub(crate) fn of(read: &X509Certificate<'_>) -> Self {
-        let names = read.subject_alternative_name().ok().flatten();
-        let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+        let names = alternative_names(read);
         let dns_names = names.iter().filter_map(|name| match name {
             GeneralName::DNSName(name) => Some((*name).to_owned()),
             _ => None,
@@ -65,7 +72,7 @@ impl Certificate {
             organizations: organizations.collect(),
             dns_names: dns_names.collect(),
             addresses: addresses.collect(),
-            issuer: common_name(read.issuer()).unwrap_or_else(|| read.issuer().to_string()),
+            issuer: common_name(read.issuer()).unwrap_or_else(|| text_of(read.issuer())),
             serial: plain_serial(read.raw_serial()),
             not_before: read.validity().not_before.timestamp(),
             not_after: read.validity().not_after.timestamp(),
@@ -87,12 +94,12 @@ impl Certificate {
     /// The owner, for messages.
     #[must_use]
     pub fn owner(&self) -> String {
-        let names = self.names();
-        match (self.common_name.as_str(), names.as_slice()) {
-            ("", []) => "an owner without a name".to_owned(),
-            ("", [first, ..]) => first.clone(),
-            (name, _) => name.to_owned(),
+        if !self.common_name.is_empty() {
+            return self.common_name.clone();
         }
+        let address = || self.addresses.first().map(ToString::to_string);
+        let first = self.dns_names.first().cloned().or_else(address);
+        first.unwrap_or_else(|| "an owner without a name".to_owned())
     }
 
     /// Whether it is valid for a host name or an address. A first label `*` stands for one label.
@@ -130,14 +137,45 @@ impl Certificate {
     }
 }
 
+/// Whether the parser has read all parts of a name. It stops at an empty or malformed one, and reports no error.
+pub(crate) fn is_whole(name: &X509Name<'_>) -> bool {
+    der::form(&[shapes::NAME], name.as_raw()) != Form::Malformed
+}
+
+/// A whole name, for messages.
+pub(crate) fn text_of(name: &X509Name<'_>) -> String {
+    match name.as_raw().len() {
+        ..=NAME_BYTES_MAX => name.to_string(),
+        bytes => format!("a name of {bytes} bytes"),
+    }
+}
+
+/// The names in `subjectAltName`. The parser also takes a constructed value for a host or an address; Go skips it.
+pub(crate) fn alternative_names<'a>(read: &X509Certificate<'a>) -> Vec<GeneralName<'a>> {
+    let Ok(Some(extension)) = read.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME) else {
+        return Vec::new();
+    };
+    let ParsedExtension::SubjectAlternativeName(names) = extension.parsed_extension() else {
+        return Vec::new();
+    };
+    let values = der::values(extension.value).take(1).flat_map(|list| der::values(list.content));
+    let names = names.general_names.iter().zip(values);
+    names
+        .filter(|(_, value)| !shapes::is_false_name(value.tag))
+        .map(|(name, _)| name.clone())
+        .collect()
+}
+
 /// The last common name. An earlier one never replaces it, because directories put a group there.
 fn common_name(name: &X509Name<'_>) -> Option<String> {
-    let last = name.iter_common_name().last()?;
+    let last = name.iter_common_name().last().filter(|_| is_whole(name))?;
     let bytes = last.as_slice();
     match last.attr_value().tag() {
         // Go reads this as Latin-1.
         Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
         Tag::BmpString => {
+            // Go drops a terminating zero.
+            let bytes = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes);
             let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(u16::from_be_bytes));
             String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
         }

@@ -14,6 +14,7 @@ mod certificate;
 mod chain;
 mod connect;
 mod crypto;
+mod der;
 mod files;
 mod greeting;
 mod hello;
@@ -24,11 +25,14 @@ pub mod p521;
 mod pem;
 mod protocol;
 mod refusal;
+mod shapes;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod testing;
 mod verify;
 
+#[cfg(test)]
+mod chain_tests;
 #[cfg(test)]
 #[cfg(feature = "issue")]
 mod tests;

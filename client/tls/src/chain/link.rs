@@ -1,5 +1,6 @@
 //! One certificate of a chain: its restrictions, its defects, and its details that deserve a warning.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use x509_parser::asn1_rs::{Oid, Tag};
@@ -9,29 +10,34 @@ use x509_parser::prelude::{
 };
 
 use super::names::{self, Constraints};
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, alternative_names, is_whole};
 use crate::crypto::{Curve, Method, PublicKey, Unsupported};
+use crate::der::{self, Form, Shape, dotted};
 use crate::refusal::End;
+use crate::shapes;
 
 /// Shorter RSA keys are weak.
 const SAFE_RSA_BITS: usize = 2048;
 
-/// The extensions that Go reads.
-const EXTENSIONS: [(&str, &str, Role); 13] = [
-    ("2.5.29.15", "keyUsage", Role::Restricts),
-    ("2.5.29.17", "subjectAltName", Role::Restricts),
-    ("2.5.29.19", "basicConstraints", Role::Restricts),
-    ("2.5.29.30", "nameConstraints", Role::Restricts),
-    ("2.5.29.33", "policyMappings", Role::Restricts),
-    ("2.5.29.36", "policyConstraints", Role::Restricts),
-    ("2.5.29.37", "extendedKeyUsage", Role::Restricts),
-    ("2.5.29.54", "inhibitAnyPolicy", Role::Restricts),
-    ("2.5.29.31", "crlDistributionPoints", Role::Informs),
-    ("2.5.29.32", "certificatePolicies", Role::Informs),
-    ("2.5.29.14", "subjectKeyIdentifier", Role::Hints),
-    ("2.5.29.35", "authorityKeyIdentifier", Role::Hints),
-    ("1.3.6.1.5.5.7.1.1", "authorityInfoAccess", Role::Hints),
+/// The extensions that Go reads, by their numbers in DER format.
+const EXTENSIONS: [Known; 13] = [
+    (b"\x55\x1d\x0f", "keyUsage", Role::Restricts, shapes::KEY_USAGE),
+    (b"\x55\x1d\x11", "subjectAltName", Role::Restricts, shapes::ALTERNATIVE_NAMES),
+    (b"\x55\x1d\x13", "basicConstraints", Role::Restricts, shapes::BASIC_CONSTRAINTS),
+    (b"\x55\x1d\x1e", "nameConstraints", Role::Restricts, shapes::NAME_CONSTRAINTS),
+    (b"\x55\x1d\x21", "policyMappings", Role::Restricts, shapes::POLICY_MAPPINGS),
+    (b"\x55\x1d\x24", "policyConstraints", Role::Restricts, shapes::POLICY_CONSTRAINTS),
+    (b"\x55\x1d\x25", "extendedKeyUsage", Role::Restricts, shapes::PURPOSES),
+    (b"\x55\x1d\x36", "inhibitAnyPolicy", Role::Restricts, shapes::INHIBIT_ANY_POLICY),
+    (b"\x55\x1d\x1f", "crlDistributionPoints", Role::Informs, shapes::DISTRIBUTION_POINTS),
+    (b"\x55\x1d\x20", "certificatePolicies", Role::Informs, shapes::POLICIES),
+    (b"\x55\x1d\x0e", "subjectKeyIdentifier", Role::Hints, shapes::KEY_ID),
+    (b"\x55\x1d\x23", "authorityKeyIdentifier", Role::Hints, shapes::SIGNER_KEY_ID),
+    (b"\x2b\x06\x01\x05\x05\x07\x01\x01", "authorityInfoAccess", Role::Hints, shapes::ACCESS),
 ];
+
+/// The number, the name, the role and the shape of an extension.
+type Known = (&'static [u8], &'static str, Role, &'static [Shape]);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
@@ -63,12 +69,33 @@ impl fmt::Display for Warning {
 pub(crate) struct Link<'a> {
     pub(crate) certificate: Certificate,
     pub(super) x509: X509Certificate<'a>,
+    der: &'a [u8],
+    /// The extensions of [`EXTENSIONS`] by their names. They are found once, because there may be thousands of others.
+    places: BTreeMap<&'static str, Place>,
+}
+
+/// Where a certificate first has an extension.
+#[derive(Debug)]
+struct Place {
+    at: usize,
+    form: Form,
+    is_repeated: bool,
 }
 
 impl<'a> Link<'a> {
     pub(crate) fn read(der: &'a [u8]) -> Option<Self> {
         let (_, x509) = X509Certificate::from_der(der).ok()?;
-        Some(Self { certificate: Certificate::of(&x509), x509 })
+        let mut places = BTreeMap::<_, Place>::new();
+        for (at, one) in x509.extensions().iter().enumerate() {
+            let Some((_, name, _, shape)) = known(&one.oid) else { continue };
+            let form = || match one.parsed_extension() {
+                ParsedExtension::ParseError { .. } => Form::Malformed,
+                _ => der::form(shape, one.value),
+            };
+            let place = places.entry(*name).and_modify(|place| place.is_repeated = true);
+            place.or_insert_with(|| Place { at, form: form(), is_repeated: false });
+        }
+        Some(Self { certificate: Certificate::of(&x509), x509, der, places })
     }
 
     pub(crate) fn key(&self) -> Result<PublicKey<'_>, Unsupported> {
@@ -84,60 +111,86 @@ impl<'a> Link<'a> {
     }
 
     /// Whether a path with both would run in a circle.
-    pub(super) fn is_same_as(&self, other: &Link<'_>) -> bool {
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        let names = |link: &Self| link.extension("subjectAltName").map(|names| names.value);
         self.x509.subject().as_raw() == other.x509.subject().as_raw()
             && self.x509.public_key().raw == other.x509.public_key().raw
-            && self.alternative_names() == other.alternative_names()
+            && names(self) == names(other)
     }
 
     /// Whether it may vouch for others. Versions before 3 cannot be marked as authorities; trust replaces the mark.
     pub(super) fn may_sign(&self, is_trusted: bool) -> bool {
-        let usage = self.x509.key_usage().ok().flatten();
+        let is_allowed = match self.parsed("keyUsage") {
+            Some(ParsedExtension::KeyUsage(usage)) => usage.flags == 0 || usage.key_cert_sign(),
+            _ => true,
+        };
         (self.certificate.is_authority || is_trusted && self.x509.version() != X509Version::V3)
-            && usage.is_none_or(|usage| usage.value.flags == 0 || usage.value.key_cert_sign())
+            && is_allowed
     }
 
     /// The most authorities that may stand between it and the first certificate of a chain.
     pub(super) fn path_length(&self) -> Option<usize> {
-        let max = self.x509.basic_constraints().ok()??.value.path_len_constraint?;
-        Some(max as usize)
+        let ParsedExtension::BasicConstraints(limits) = self.parsed("basicConstraints")? else {
+            return None;
+        };
+        Some(limits.path_len_constraint? as usize)
     }
 
     /// Whether this end may use it. The purposes of an authority limit those of all certificates below it.
     pub(super) fn is_for(&self, owner: End) -> bool {
-        let Ok(Some(usage)) = self.x509.extended_key_usage() else { return true };
-        let (usage, is_empty) =
-            (usage.value, self.extension("extendedKeyUsage").is_some_and(|it| it.value.len() == 2));
+        let Some(ParsedExtension::ExtendedKeyUsage(usage)) = self.parsed("extendedKeyUsage") else {
+            return true;
+        };
+        let is_empty = self.extension("extendedKeyUsage").is_some_and(|it| it.value.len() == 2);
         is_empty
             || usage.any
             || if owner == End::Client { usage.client_auth } else { usage.server_auth }
     }
 
-    pub(super) fn alternative_names(&self) -> &[GeneralName<'a>] {
-        match self.parsed("subjectAltName") {
-            Some(ParsedExtension::SubjectAlternativeName(names)) => &names.general_names,
-            _ => &[],
-        }
+    pub(super) fn alternative_names(&self) -> Vec<GeneralName<'a>> {
+        alternative_names(&self.x509)
     }
 
     pub(super) fn name_constraints(&self) -> Option<Constraints<'a>> {
         Constraints::read(self.extension("nameConstraints")?.value)
     }
 
-    /// The extension with this name in [`EXTENSIONS`].
+    /// The extension with this name in [`EXTENSIONS`], unless it is malformed.
     pub(super) fn parsed(&self, name: &str) -> Option<&ParsedExtension<'a>> {
         self.extension(name).map(X509Extension::parsed_extension)
     }
 
     fn extension(&self, name: &str) -> Option<&X509Extension<'a>> {
-        self.x509
-            .extensions()
-            .iter()
-            .find(|one| known(&one.oid).is_some_and(|(own, _)| own == name))
+        let place = self.places.get(name).filter(|place| place.form != Form::Malformed)?;
+        self.x509.extensions().get(place.at)
+    }
+
+    /// The form of all but the contents of its extensions.
+    fn form(&self) -> Form {
+        let info = self.x509.public_key();
+        let key = match self.key() {
+            Ok(PublicKey::Rsa { .. }) => {
+                let parameters = info.algorithm.parameters.as_ref();
+                let is_null = parameters.is_some_and(|it| {
+                    it.header.raw_tag() == Some(&[der::NULL]) && it.data.is_empty()
+                });
+                der::form(shapes::RSA_KEY, &info.subject_public_key.data)
+                    .max(Form::odd_unless(is_null))
+            }
+            _ => Form::Sound,
+        };
+        der::form(shapes::CERTIFICATE, self.der).max(key)
     }
 
     /// Why its form cannot be accepted, as words that follow its name.
     pub(super) fn defect(&self, is_trusted: bool) -> Option<String> {
+        let names = [("subject", self.x509.subject()), ("issuer", self.x509.issuer())];
+        if let Some((field, _)) = names.iter().find(|(_, name)| !is_whole(name)) {
+            return Some(format!("has an empty or malformed part in its {field}"));
+        }
+        if self.form() == Form::Malformed {
+            return Some("has a malformed field, or bytes that belong to no field".to_owned());
+        }
         if self.x509.signature != self.x509.signature_algorithm {
             return Some("names two different algorithms for its signature".to_owned());
         }
@@ -146,37 +199,35 @@ impl<'a> Link<'a> {
         }
         self.x509.extensions().iter().find_map(|one| match known(&one.oid) {
             None if one.critical => {
-                Some(format!("has the critical extension {}, which is unknown", one.oid))
+                Some(format!("has the critical extension {}, which is unknown", dotted(&one.oid)))
             }
-            Some((name, Role::Hints)) if one.critical && !is_trusted => {
+            Some((_, name, Role::Hints, _)) if one.critical && !is_trusted => {
                 Some(format!("marks {name} as critical"))
             }
-            Some((name, Role::Restricts)) if self.repeats(one) => Some(format!("has {name} twice")),
-            Some((name, Role::Restricts)) => self.defect_of(name, one),
+            Some((_, name, Role::Restricts, _)) => self.defect_of(name),
             _ => None,
         })
     }
 
-    fn defect_of(&self, name: &str, extension: &X509Extension<'_>) -> Option<String> {
+    fn defect_of(&self, name: &str) -> Option<String> {
+        if self.places.get(name)?.is_repeated {
+            return Some(format!("has {name} twice"));
+        }
         let malformed = || Some(format!("has a malformed extension {name}"));
+        let Some(extension) = self.extension(name) else { return malformed() };
         let is_understood = match extension.parsed_extension() {
-            ParsedExtension::ParseError { .. } => return malformed(),
             ParsedExtension::NameConstraints(_) => match self.name_constraints() {
                 Some(constraints) => constraints.are_understood(),
                 None => return malformed(),
             },
-            ParsedExtension::SubjectAlternativeName(names) => {
-                names.general_names.iter().any(names::is_understood)
+            ParsedExtension::SubjectAlternativeName(_) => {
+                self.alternative_names().iter().any(names::is_understood)
             }
             _ => true,
         };
         (extension.critical && !is_understood).then(|| {
             format!("marks {name} as critical, with other kinds of names than hosts, addresses, mail addresses and URIs")
         })
-    }
-
-    fn repeats(&self, extension: &X509Extension<'_>) -> bool {
-        self.x509.extensions().iter().filter(|other| other.oid == extension.oid).nth(1).is_some()
     }
 
     /// The warnings about it, at any place of a chain.
@@ -192,16 +243,24 @@ impl<'a> Link<'a> {
             Err(why) => Some(why.to_string()),
         };
         let weakness = weakness.map(|fault| Warning { owner: self.certificate.owner(), fault });
-        let hints = self.x509.extensions().iter().filter_map(|one| match known(&one.oid) {
-            _ if self.repeats(one) => Some("has an extension twice".to_owned()),
-            Some((name, Role::Hints)) if one.critical => Some(format!("marks {name} as critical")),
-            Some((name, _)) if is_malformed(one) => {
-                Some(format!("has a malformed extension {name}"))
+        let extensions = self.x509.extensions();
+        let hints = EXTENSIONS.iter().filter_map(|(_, name, role, _)| {
+            let place = self.places.get(name)?;
+            let one = extensions.get(place.at)?;
+            if *role == Role::Hints && one.critical {
+                return Some(format!("marks {name} as critical"));
             }
-            _ => None,
+            (place.form != Form::Sound || repeats_a_policy(one))
+                .then(|| format!("has a malformed extension {name}"))
         });
+        let distinct: BTreeSet<_> = extensions.iter().map(|one| one.oid.as_bytes()).collect();
         let is_negative = self.x509.raw_serial().first().is_some_and(|first| first & 0x80 != 0);
         let others = [
+            (distinct.len() < extensions.len(), "has an extension twice"),
+            (
+                self.form() != Form::Sound,
+                "has a field in an unusual encoding, or a very large number in an OID",
+            ),
             (is_negative, "has a negative serial number"),
             (
                 !is_plain(self.x509.subject()) || !is_plain(self.x509.issuer()),
@@ -235,21 +294,16 @@ impl<'a> Link<'a> {
     }
 }
 
-fn known(oid: &Oid<'_>) -> Option<(&'static str, Role)> {
-    let oid = oid.to_id_string();
-    EXTENSIONS.iter().find(|(own, ..)| *own == oid).map(|(_, name, role)| (*name, *role))
+fn known(oid: &Oid<'_>) -> Option<&'static Known> {
+    EXTENSIONS.iter().find(|(own, ..)| *own == oid.as_bytes())
 }
 
-fn is_malformed(extension: &X509Extension<'_>) -> bool {
-    match extension.parsed_extension() {
-        ParsedExtension::ParseError { .. } => true,
-        ParsedExtension::CertificatePolicies(all) => {
-            let distinct: std::collections::BTreeSet<_> =
-                all.iter().map(|one| one.policy_id.as_bytes()).collect();
-            distinct.len() < all.len()
-        }
-        _ => false,
-    }
+fn repeats_a_policy(extension: &X509Extension<'_>) -> bool {
+    let ParsedExtension::CertificatePolicies(all) = extension.parsed_extension() else {
+        return false;
+    };
+    let distinct: BTreeSet<_> = all.iter().map(|one| one.policy_id.as_bytes()).collect();
+    distinct.len() < all.len()
 }
 
 /// Whether each part of a name is a string that Go reads.
@@ -264,7 +318,10 @@ fn is_plain(name: &X509Name<'_>) -> bool {
             Tag::NumericString => all(|byte| byte.is_ascii_digit() || *byte == b' '),
             Tag::Ia5String => bytes.is_ascii(),
             Tag::Utf8String => str::from_utf8(bytes).is_ok(),
-            Tag::BmpString => bytes.len() % 2 == 0,
+            Tag::BmpString => bytes.chunks(2).all(|pair| {
+                // Go takes neither surrogates nor noncharacters.
+                !matches!(pair, [_] | [0xd8..=0xdf, _] | [0xfd, 0xd0..=0xef] | [0xff, 0xfe | 0xff])
+            }),
             Tag::T61String => true,
             _ => false,
         }

@@ -9,7 +9,7 @@ mod link;
 mod names;
 mod policies;
 
-use crate::certificate::{Certificate, date};
+use crate::certificate::{Certificate, date, text_of};
 use crate::crypto::{Method, PublicKey, Unsupported};
 use crate::refusal::{Cause, End, Refusal};
 
@@ -224,7 +224,7 @@ impl Search<'_> {
         for (at, signer) in path.iter().enumerate() {
             let Some(constraints) = signer.name_constraints() else { continue };
             for link in &path[..at] {
-                for name in link.alternative_names() {
+                for name in &link.alternative_names() {
                     match constraints.judge(name) {
                         names::Verdict::Allowed => {}
                         names::Verdict::Malformed => {
@@ -266,7 +266,7 @@ impl Search<'_> {
         let why = match namesake.and_then(|one| Link::read(&one.der)) {
             Some(namesake) => {
                 let (wanted, known) =
-                    (last.x509.issuer().to_string(), namesake.x509.subject().to_string());
+                    (text_of(last.x509.issuer()), text_of(namesake.x509.subject()));
                 match wanted == known {
                     true => format!(
                         "names its authority ({wanted}) in another encoding than the trusted certificate does"

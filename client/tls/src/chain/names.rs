@@ -1,6 +1,6 @@
 //! The names for which an authority may vouch (`nameConstraints`), as Go compares them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use x509_parser::asn1_rs::{Any, Class, FromDer as _};
 use x509_parser::prelude::GeneralName;
@@ -114,7 +114,7 @@ pub(super) fn is_malformed(name: &GeneralName<'_>) -> bool {
     match name {
         GeneralName::RFC822Name(text) | GeneralName::DNSName(text) => !text.is_ascii(),
         GeneralName::URI(text) => {
-            !text.is_ascii() || host_of(text).is_some_and(|host| !is_domain(host))
+            !is_uri(text) || host_of(text).is_some_and(|host| !is_domain(host))
         }
         GeneralName::IPAddress(bytes) => address(bytes).is_none(),
         other => is_understood(other),
@@ -201,14 +201,66 @@ fn is_domain(text: &str) -> bool {
             .all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
-/// The user and the host of a mail address.
-fn mailbox(text: &str) -> Option<(&str, &str)> {
-    let (user, host) = text.rsplit_once('@')?;
-    let quoted = user.strip_prefix('"').and_then(|user| user.strip_suffix('"'));
-    let is_plain = !user.is_empty()
-        && is_domain(user)
-        && !user.contains(|letter| "\"(),:;<>@[]".contains(letter));
-    Some((quoted.or(is_plain.then_some(user))?, host)).filter(|_| is_domain(host))
+/// The user and the host of a mail address. Quotes and backslashes are no part of the user.
+fn mailbox(text: &str) -> Option<(String, &str)> {
+    let (written, host) = text.rsplit_once('@')?;
+    let quoted = written.strip_prefix('"').and_then(|user| user.strip_suffix('"'));
+    let special = if quoted.is_some() { "\"\t" } else { "\"(),:;<>@[]" };
+    let (mut user, mut letters) = (String::new(), quoted.unwrap_or(written).chars());
+    while let Some(letter) = letters.next() {
+        user.push(match letter {
+            '\\' => letters.next()?,
+            _ if special.contains(letter) => return None,
+            _ => letter,
+        });
+    }
+    let is_valid = match quoted {
+        Some(_) => user.is_ascii() && !user.contains(['\0', '\n', '\r']),
+        None => !user.is_empty() && is_domain(&user),
+    };
+    (is_valid && is_domain(host)).then_some((user, host))
+}
+
+/// Whether Go can split a URI into its parts.
+fn is_uri(text: &str) -> bool {
+    let has_only = |text: &str, signs: &str| {
+        text.chars().all(|one| one.is_ascii_alphanumeric() || signs.contains(one))
+    };
+    let is_escaped = |text: &str| {
+        let is_hex = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+        text.split('%').skip(1).all(|after| after.get(..2).is_some_and(is_hex))
+    };
+    let (uri, fragment) = text.split_once('#').unwrap_or((text, ""));
+    if !text.is_ascii() || uri.contains(|one: char| one.is_ascii_control()) || !is_escaped(fragment)
+    {
+        return false;
+    }
+    let uri = uri.split_once('?').map_or(uri, |(before, _)| before);
+    let (scheme, rest) = uri.split_once(':').filter(|(before, _)| !before.contains('/')).unzip();
+    if scheme.is_some_and(|it| !it.starts_with(char::is_alphabetic) || !has_only(it, "+-.")) {
+        return false;
+    }
+    if rest.is_some_and(|rest| !rest.starts_with('/')) {
+        return true;
+    }
+    let rest = rest.unwrap_or(uri);
+    let authority = rest.strip_prefix("//").and_then(|rest| rest.split('/').next());
+    let user = authority.and_then(|it| it.rsplit_once('@')).map_or("", |(user, _)| user);
+    let host = host_of(uri).unwrap_or_default();
+    let is_web = scheme.is_some_and(|it| ["http", "https"].contains(&&*it.to_ascii_lowercase()));
+    let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(address) => {
+            address.split("%25").next().is_some_and(|it| it.parse::<Ipv6Addr>().is_ok())
+        }
+        // Only the port follows a colon, but other schemes than the web's may list several hosts with ports.
+        None if host.contains(':')
+            && (is_web || authority.is_some_and(|it| it.ends_with(host))) =>
+        {
+            false
+        }
+        None => has_only(&host.replace("%25", ""), "-._~!$&'()*+,;=:]<>\""),
+    };
+    is_escaped(rest) && has_only(user, "-._~!$&'()*+,;=:%@") && is_host
 }
 
 /// The host of a URI, without its port.

@@ -11,11 +11,17 @@ use x509_parser::prelude::{AlgorithmIdentifier, FromDer as _, SubjectPublicKeyIn
 use x509_parser::public_key::RSAPublicKey;
 use x509_parser::signature_algorithm::RsaSsaPssParams;
 
+use crate::der::{self, Form, dotted};
+use crate::shapes;
+
 /// Go refuses shorter RSA keys.
 const RSA_BITS_MIN: usize = 1024;
 
 /// Limits the work for one signature. OpenSSL has the same limit.
 const RSA_BITS_MAX: usize = 16_384;
+
+/// Limits the work for one signature, too. No library takes a longer exponent.
+const RSA_EXPONENT_BYTES_MAX: usize = 5;
 
 /// The sizes of RSA keys that `ring` takes.
 const RING_RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
@@ -122,7 +128,7 @@ impl Hash {
 impl Method {
     /// The method with which a certificate is signed.
     pub(crate) fn read(identifier: &AlgorithmIdentifier<'_>) -> Result<Self, Unsupported> {
-        let oid = identifier.algorithm.to_id_string();
+        let oid = dotted(&identifier.algorithm);
         match oid.as_str() {
             "1.2.840.10045.4.3.2" => Ok(Self::Ecdsa(Hash::Sha256)),
             "1.2.840.10045.4.3.3" => Ok(Self::Ecdsa(Hash::Sha384)),
@@ -144,15 +150,20 @@ impl Method {
 }
 
 fn pss_hash(identifier: &AlgorithmIdentifier<'_>) -> Option<Hash> {
-    let given = RsaSsaPssParams::try_from(identifier.parameters.as_ref()?).ok()?;
+    let given = identifier.parameters.as_ref();
+    let given = given.filter(|it| {
+        it.header.raw_tag() == Some(&[der::SEQUENCE])
+            && der::form(shapes::PSS, it.data) == Form::Sound
+    });
+    let given = RsaSsaPssParams::try_from(given?).ok()?;
     let (oid, mask) = (given.hash_algorithm_oid(), given.mask_gen_algorithm().ok()?);
-    let hash = match oid.to_id_string().as_str() {
+    let hash = match dotted(oid).as_str() {
         "2.16.840.1.101.3.4.2.1" => Hash::Sha256,
         "2.16.840.1.101.3.4.2.2" => Hash::Sha384,
         "2.16.840.1.101.3.4.2.3" => Hash::Sha512,
         _ => return None,
     };
-    let is_usual = mask.mgf.to_id_string() == "1.2.840.113549.1.1.8"
+    let is_usual = dotted(&mask.mgf) == "1.2.840.113549.1.1.8"
         && mask.hash == *oid
         && given.salt_length() as usize == hash.bytes()
         && given.trailer_field() == 1;
@@ -189,13 +200,13 @@ impl Curve {
 
 impl<'a> PublicKey<'a> {
     pub(crate) fn read(info: &'a SubjectPublicKeyInfo<'_>) -> Result<Self, Unsupported> {
-        let (oid, key) = (info.algorithm.algorithm.to_id_string(), &*info.subject_public_key.data);
+        let (oid, key) = (dotted(&info.algorithm.algorithm), &*info.subject_public_key.data);
         match oid.as_str() {
             "1.2.840.10045.2.1" => {
                 // `as_oid` would take the bytes of any other type for an OID.
                 let curve = info.algorithm.parameters.as_ref().filter(|it| it.tag() == Tag::Oid);
                 let curve = curve.and_then(|it| it.as_oid().ok());
-                let curve = Curve::named(curve.ok_or(Unsupported::UnnamedCurve)?.to_id_string())?;
+                let curve = Curve::named(dotted(&curve.ok_or(Unsupported::UnnamedCurve)?))?;
                 match key.first() {
                     Some(4) => Ok(Self::Ec(curve, key)),
                     Some(2 | 3) => Err(Unsupported::CompressedPoint),
@@ -212,6 +223,9 @@ impl<'a> PublicKey<'a> {
                     RSAPublicKey::from_der(key).map_err(|_| Unsupported::DamagedKey)?;
                 (parts.modulus, parts.exponent) =
                     (significant(parts.modulus), significant(parts.exponent));
+                if parts.exponent.len() > RSA_EXPONENT_BYTES_MAX {
+                    return Err(Unsupported::DamagedKey);
+                }
                 let first = parts.modulus.first().ok_or(Unsupported::DamagedKey)?;
                 match parts.modulus.len() * 8 - first.leading_zeros() as usize {
                     bits @ ..RSA_BITS_MIN => Err(Unsupported::ShortKey(bits)),
@@ -234,6 +248,7 @@ impl<'a> PublicKey<'a> {
                     .verify(message, signed)
                     .is_ok()
             }
+            (Self::Rsa { parts, .. }, _) if signed.len() != parts.modulus.len() => false,
             (Self::Rsa { parts, bits }, _) if RING_RSA_BITS.contains(bits) => {
                 usual_rsa(parts, method, message, signed)
             }
