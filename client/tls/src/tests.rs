@@ -419,7 +419,7 @@ fn the_search_for_an_authority_is_bounded() {
     let authority = || Authority::create("ca", 30).unwrap();
     let der = |pem: &str| text(pem).certificates().unwrap().remove(0);
     let client = der(&authority().issue(&order("client")).unwrap().certificate);
-    let namesakes = vec![der(&authority().own().certificate); 101];
+    let namesakes: Vec<_> = (0..101).map(|_| der(&authority().own().certificate)).collect();
     let claim = Claim { owner: End::Client, host: None, now: crate::now() };
     let refusal = verify(&client, namesakes.iter().map(AsRef::as_ref), &[], claim).unwrap_err();
     assert!(refusal.text.contains("more than 100 attempts"), "{refusal}");

@@ -185,7 +185,7 @@ impl Checks {
             );
             self.refuse(Refusal::new(Cause::BadCertificate, text))
         };
-        let key = link.key().map_err(|why| refuse(&why))?;
+        let key = link.sent_key().map_err(|why| refuse(&why))?;
         let known =
             SCHEMES.iter().find(|(scheme, method)| *scheme == signed.scheme && allows(*method));
         match known.is_some_and(|(_, method)| key.verifies(*method, message, signed.signature())) {

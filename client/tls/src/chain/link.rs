@@ -1,5 +1,6 @@
 //! One certificate of a chain: its restrictions, its defects, and its details that deserve a warning.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -18,6 +19,9 @@ use crate::shapes;
 
 /// Shorter RSA keys are weak.
 const SAFE_RSA_BITS: usize = 2048;
+
+/// Limits the work for an RSA key that the other end sends, as in Go.
+const SENT_RSA_BITS_MAX: usize = 8192;
 
 /// The extensions that Go reads, by their numbers in DER format.
 const EXTENSIONS: [Known; 13] = [
@@ -69,9 +73,10 @@ impl fmt::Display for Warning {
 pub(crate) struct Link<'a> {
     pub(crate) certificate: Certificate,
     pub(super) x509: X509Certificate<'a>,
-    der: &'a [u8],
+    pub(super) der: &'a [u8],
     /// The extensions of [`EXTENSIONS`] by their names. They are found once, because there may be thousands of others.
     places: BTreeMap<&'static str, Place>,
+    constraints: OnceCell<Option<Constraints>>,
 }
 
 /// Where a certificate first has an extension.
@@ -95,11 +100,46 @@ impl<'a> Link<'a> {
             let place = places.entry(*name).and_modify(|place| place.is_repeated = true);
             place.or_insert_with(|| Place { at, form: form(), is_repeated: false });
         }
-        Some(Self { certificate: Certificate::of(&x509), x509, der, places })
+        Some(Self {
+            certificate: Certificate::of(&x509),
+            x509,
+            der,
+            places,
+            constraints: OnceCell::new(),
+        })
     }
 
     pub(crate) fn key(&self) -> Result<PublicKey<'_>, Unsupported> {
         PublicKey::read(self.x509.public_key())
+    }
+
+    /// Its key, if the other end has sent it.
+    pub(crate) fn sent_key(&self) -> Result<PublicKey<'_>, Unsupported> {
+        match self.key()? {
+            PublicKey::Rsa { bits, .. } if bits > SENT_RSA_BITS_MAX => {
+                Err(Unsupported::LongKey(bits, SENT_RSA_BITS_MAX))
+            }
+            key => Ok(key),
+        }
+    }
+
+    pub(super) fn subject(&self) -> &'a [u8] {
+        self.x509.tbs_certificate.subject.as_raw()
+    }
+
+    pub(super) fn issuer(&self) -> &'a [u8] {
+        self.x509.tbs_certificate.issuer.as_raw()
+    }
+
+    /// Whether it has the identifier of this authority's key. That proves nothing.
+    pub(super) fn names_key_of(&self, signer: &Link<'_>) -> bool {
+        match (self.parsed("authorityKeyIdentifier"), signer.parsed("subjectKeyIdentifier")) {
+            (
+                Some(ParsedExtension::AuthorityKeyIdentifier(wanted)),
+                Some(ParsedExtension::SubjectKeyIdentifier(own)),
+            ) => wanted.key_identifier.as_ref().is_some_and(|wanted| wanted.0 == own.0),
+            _ => false,
+        }
     }
 
     pub(super) fn is_signed_by(&self, key: &PublicKey<'_>, method: Method) -> bool {
@@ -113,7 +153,7 @@ impl<'a> Link<'a> {
     /// Whether a path with both would run in a circle.
     pub(super) fn is_same_as(&self, other: &Self) -> bool {
         let names = |link: &Self| link.extension("subjectAltName").map(|names| names.value);
-        self.x509.subject().as_raw() == other.x509.subject().as_raw()
+        self.subject() == other.subject()
             && self.x509.public_key().raw == other.x509.public_key().raw
             && names(self) == names(other)
     }
@@ -151,8 +191,9 @@ impl<'a> Link<'a> {
         alternative_names(&self.x509)
     }
 
-    pub(super) fn name_constraints(&self) -> Option<Constraints<'a>> {
-        Constraints::read(self.extension("nameConstraints")?.value)
+    pub(super) fn name_constraints(&self) -> Option<&Constraints> {
+        let read = || Constraints::read(self.extension("nameConstraints")?.value);
+        self.constraints.get_or_init(read).as_ref()
     }
 
     /// The extension with this name in [`EXTENSIONS`], unless it is malformed.
@@ -217,7 +258,7 @@ impl<'a> Link<'a> {
         let Some(extension) = self.extension(name) else { return malformed() };
         let is_understood = match extension.parsed_extension() {
             ParsedExtension::NameConstraints(_) => match self.name_constraints() {
-                Some(constraints) => constraints.are_understood(),
+                Some(constraints) => constraints.are_understood,
                 None => return malformed(),
             },
             ParsedExtension::SubjectAlternativeName(_) => {

@@ -5,12 +5,18 @@
 //!
 //! One difference is deliberate: Go refuses some malformed details that restrict nothing. They get a [`Warning`].
 
+mod candidates;
 mod link;
 mod names;
 mod policies;
+mod subtrees;
 
-use crate::certificate::{Certificate, date, text_of};
-use crate::crypto::{Method, PublicKey, Unsupported};
+use std::collections::BTreeMap;
+
+use self::candidates::{Candidate, Signatures};
+use self::names::Verdict;
+use crate::certificate::{Certificate, text_of};
+use crate::crypto::{Method, Unsupported};
 use crate::refusal::{Cause, End, Refusal};
 
 pub(crate) use self::link::Link;
@@ -18,9 +24,6 @@ pub use self::link::Warning;
 
 /// Limits the work for a chain in which many certificates have the same name, as in Go.
 const SIGNATURES_MAX: usize = 100;
-
-/// Limits the work for an RSA key that the other end sends, as in Go.
-const SENT_RSA_BITS_MAX: usize = 8192;
 
 /// The number of trusted authorities that a refusal names.
 const AUTHORITIES_NAMED: usize = 4;
@@ -47,8 +50,14 @@ pub(crate) struct Claim<'a> {
 struct Search<'a> {
     claim: Claim<'a>,
     trusted: &'a [Trusted],
-    sent: &'a [Link<'a>],
-    signatures: usize,
+    candidates: &'a [Candidate<'a>],
+    signatures: Signatures,
+    /// The verdicts on names, by the places of their certificate and of the authority with the constraints.
+    verdicts: BTreeMap<(usize, usize), Verdict>,
+    attempts: usize,
+    /// Whether the search only looks for the reason of a refusal. It then also passes authorities whose keys may not be
+    /// used, as if they had made the signatures.
+    is_explaining: bool,
 }
 
 /// Why a path ends.
@@ -66,20 +75,27 @@ pub(crate) fn verify<'a>(
     trusted: &'a [Trusted],
     claim: Claim<'a>,
 ) -> Result<Vec<Warning>, Refusal> {
-    let own = Link::read(first).ok_or_else(|| damaged(claim.owner))?;
+    let own = Candidate::first(Link::read(first).ok_or_else(|| damaged(claim.owner))?);
     let others: Vec<_> = others.map(Link::read).collect();
     let has_damaged = others.iter().any(Option::is_none);
-    let sent: Vec<_> = others.into_iter().flatten().collect();
-    let mut search = Search { claim, trusted, sent: &sent, signatures: 0 };
-    let is_trusted = trusted.iter().any(|one| one.der == first);
-    let path = [&own];
-    search.check(&path, false)?;
+    let candidates = candidates::gather(&own.link, others.into_iter().flatten().collect(), trusted);
+    let mut search = Search {
+        claim,
+        trusted,
+        candidates: &candidates,
+        signatures: Signatures::default(),
+        verdicts: BTreeMap::new(),
+        attempts: 0,
+        is_explaining: false,
+    };
+    let (path, own) = ([&own], &own.link);
+    search.check(&path)?;
     if let Some(host) = claim.host.filter(|host| !own.certificate.is_valid_for(host)) {
         return Err(search.refusal(&path, Cause::WrongName, wrong_name(&own.certificate, host)));
     }
-    let mut warnings = match is_trusted {
+    let mut warnings = match trusted.iter().any(|one| one.der == first) {
         true => search.conclude(&path)?,
-        false => search.extend(&path).map_err(DeadEnd::into_refusal)?,
+        false => search.find(&path)?,
     };
     warnings.extend(own.warnings_as_first());
     warnings.extend(has_damaged.then(|| own.oddity("is followed by a damaged certificate")));
@@ -108,27 +124,43 @@ impl DeadEnd {
 }
 
 impl Search<'_> {
+    /// Finds a path from the first certificate of a chain, or the reason why there is none.
+    fn find(&mut self, path: &[&Candidate<'_>]) -> Result<Vec<Warning>, Refusal> {
+        self.signatures = Signatures::vouch(self.candidates, self.claim.now);
+        let end = match self.extend(path) {
+            Ok(warnings) => return Ok(warnings),
+            Err(end) => end,
+        };
+        if self.signatures.is_cut_short {
+            return Err(self.too_many_attempts(path));
+        }
+        if self.candidates.iter().all(|one| self.signatures.may_use(one)) {
+            return Err(end.into_refusal());
+        }
+        // This search skips signatures, so its success must never count.
+        (self.is_explaining, self.attempts) = (true, 0);
+        Err(self.extend(path).err().unwrap_or(end).into_refusal())
+    }
+
     /// Tries each certificate that may have signed the last one of a path.
-    fn extend(&mut self, path: &[&Link<'_>]) -> Result<Vec<Warning>, DeadEnd> {
-        let child = path[path.len() - 1];
-        let (trusted, sent) = (self.trusted, self.sent);
-        let is_named = |signer: &Certificate| child.certificate.names_as_signer(signer);
-        let trusted = trusted.iter().filter(|one| is_named(&one.certificate));
-        let trusted: Vec<_> = trusted.filter_map(|one| Link::read(&one.der)).collect();
-        let sent = sent.iter().filter(|one| is_named(&one.certificate));
-        let candidates = trusted.iter().map(|one| (one, true)).chain(sent.map(|one| (one, false)));
+    fn extend(&mut self, path: &[&Candidate<'_>]) -> Result<Vec<Warning>, DeadEnd> {
+        let issuer = path[path.len() - 1].link.issuer();
         let mut failed = None;
-        for (signer, is_trusted) in candidates {
-            if path.iter().any(|earlier| earlier.is_same_as(signer)) {
+        for signer in self.candidates.iter().filter(|one| one.link.subject() == issuer) {
+            let is_vouched = self.signatures.may_use(signer);
+            if !is_vouched && !self.is_explaining {
                 continue;
             }
-            self.signatures += 1;
-            if self.signatures > SIGNATURES_MAX {
-                let why =
-                    format!("needs more than {SIGNATURES_MAX} attempts to find its authority");
-                return Err(DeadEnd::Fault(self.refusal(&path[..1], Cause::BadCertificate, why)));
+            // A stranger can fill a chain with circles, so each comparison with such a certificate counts.
+            let is_circle = path.iter().any(|earlier| earlier.link.is_same_as(&signer.link));
+            self.attempts += usize::from(!is_circle || !is_vouched);
+            if self.attempts > SIGNATURES_MAX {
+                return Err(DeadEnd::Fault(self.too_many_attempts(path)));
             }
-            match (self.follow(&[path, &[signer]].concat(), is_trusted), &failed) {
+            if is_circle {
+                continue;
+            }
+            match (self.follow(&[path, &[signer]].concat()), &failed) {
                 (Ok(warnings), _) => return Ok(warnings),
                 (Err(end), None) | (Err(end @ DeadEnd::Fault(_)), Some(DeadEnd::NoSigner(_))) => {
                     failed = Some(end)
@@ -140,60 +172,37 @@ impl Search<'_> {
     }
 
     /// Checks the newest step of a path, and goes on from there.
-    fn follow(&mut self, path: &[&Link<'_>], is_trusted: bool) -> Result<Vec<Warning>, DeadEnd> {
+    fn follow(&mut self, path: &[&Candidate<'_>]) -> Result<Vec<Warning>, DeadEnd> {
         let (below, signer) = (&path[..path.len() - 1], path[path.len() - 1]);
         let child = below[below.len() - 1];
         let unsupported =
             |path, why: Unsupported| DeadEnd::Fault(self.refusal(path, Cause::BadCertificate, why));
-        let method =
-            Method::read(&child.x509.signature_algorithm).map_err(|why| unsupported(below, why))?;
-        let key = signer.key().map_err(|why| unsupported(path, why))?;
-        if !child.is_signed_by(&key, method) {
-            let (issuer, kind) =
-                (signer.certificate.owner(), if is_trusted { "trusted" } else { "sent" });
+        Method::read(&child.link.x509.signature_algorithm)
+            .map_err(|why| unsupported(below, why))?;
+        signer.key().map_err(|why| unsupported(path, why))?;
+        if !self.signatures.check(child, signer).unwrap_or(self.is_explaining) {
+            let issuer = signer.link.certificate.owner();
+            let kind = if signer.is_trusted { "trusted" } else { "sent" };
             let why = format!(
                 "was signed by {issuer}, but not with the key of the {kind} certificate of that name: there are two \
                  authorities with one name"
             );
             return Err(DeadEnd::NoSigner(self.refusal(below, Cause::UnknownAuthority, why)));
         }
-        self.check(path, is_trusted).map_err(DeadEnd::Fault)?;
-        match is_trusted {
+        self.check(path).map_err(DeadEnd::Fault)?;
+        match signer.is_trusted {
             true => self.conclude(path).map_err(DeadEnd::Fault),
             false => self.extend(path),
         }
     }
 
     /// Checks the last certificate of a path by itself.
-    fn check(&self, path: &[&Link<'_>], is_trusted: bool) -> Result<(), Refusal> {
-        let link = path[path.len() - 1];
+    fn check(&self, path: &[&Candidate<'_>]) -> Result<(), Refusal> {
+        let last = path[path.len() - 1];
+        let (link, is_trusted) = (&last.link, last.is_trusted);
         let refuse = |cause, why: String| Err(self.refusal(path, cause, why));
-        let (now, own) = (self.claim.now, &link.certificate);
-        let clock = || format!("the clock here says {}", date(now));
-        if now > own.not_after {
-            return refuse(
-                Cause::Expired,
-                format!("expired at {}; {}", date(own.not_after), clock()),
-            );
-        }
-        if now < own.not_before {
-            return refuse(
-                Cause::NotYetValid,
-                format!("is valid only from {}; {}", date(own.not_before), clock()),
-            );
-        }
-        if let Some(defect) = link.defect(is_trusted) {
-            return refuse(Cause::BadCertificate, defect);
-        }
-        match link.key() {
-            Err(why) => return refuse(Cause::BadCertificate, why.to_string()),
-            Ok(PublicKey::Rsa { bits, .. }) if bits > SENT_RSA_BITS_MAX && !is_trusted => {
-                return refuse(
-                    Cause::BadCertificate,
-                    Unsupported::LongKey(bits, SENT_RSA_BITS_MAX).to_string(),
-                );
-            }
-            Ok(_) => {}
+        if let Some((cause, why)) = last.flaw(self.claim.now) {
+            return refuse(*cause, why.clone());
         }
         if let Some(between) = path.len().checked_sub(2) {
             if !link.may_sign(is_trusted) {
@@ -219,42 +228,43 @@ impl Search<'_> {
     }
 
     /// Checks the restrictions that span a whole path.
-    fn conclude(&self, path: &[&Link<'_>]) -> Result<Vec<Warning>, Refusal> {
-        let mut warnings: Vec<_> = path.iter().flat_map(|link| link.warnings()).collect();
+    fn conclude(&mut self, path: &[&Candidate<'_>]) -> Result<Vec<Warning>, Refusal> {
+        let mut malformed = BTreeMap::new();
         for (at, signer) in path.iter().enumerate() {
-            let Some(constraints) = signer.name_constraints() else { continue };
-            for link in &path[..at] {
-                for name in &link.alternative_names() {
-                    match constraints.judge(name) {
-                        names::Verdict::Allowed => {}
-                        names::Verdict::Malformed => {
-                            warnings.push(
-                                link.oddity(
-                                    "has a malformed name, and its authority restricts names",
-                                ),
-                            );
-                        }
-                        names::Verdict::Refused(name) => {
-                            let why =
-                                format!("may not vouch for {name}: its nameConstraints forbid it");
-                            return Err(self.refusal(&path[..=at], Cause::BadCertificate, why));
-                        }
+            let Some(constraints) = signer.link.name_constraints() else { continue };
+            for below in &path[..at] {
+                let judge = || constraints.judge(&below.link.alternative_names());
+                match self.verdicts.entry((below.at, signer.at)).or_insert_with(judge) {
+                    Verdict::Allowed => {}
+                    Verdict::Malformed => _ = malformed.insert(below.at, &below.link),
+                    Verdict::Refused(name) => {
+                        let why =
+                            format!("may not vouch for {name}: its nameConstraints forbid it");
+                        return Err(self.refusal(&path[..=at], Cause::BadCertificate, why));
                     }
                 }
             }
         }
+        let links: Vec<_> = path.iter().map(|one| &one.link).collect();
         // The policies of the trusted certificate do not count.
-        if !policies::hold(&path[..path.len() - 1]) {
+        if !policies::hold(&links[..links.len() - 1]) {
             let why =
                 "has no policy that all its authorities allow, and policyConstraints demand one";
             return Err(self.refusal(&path[..1], Cause::BadCertificate, why));
         }
-        Ok(warnings)
+        let fault = "has a malformed name, and its authority restricts names";
+        let malformed = malformed.values().map(|link| link.oddity(fault));
+        Ok(links.iter().flat_map(|link| link.warnings()).chain(malformed).collect())
+    }
+
+    fn too_many_attempts(&self, path: &[&Candidate<'_>]) -> Refusal {
+        let why = format!("needs more than {SIGNATURES_MAX} attempts to find its authority");
+        self.refusal(&path[..1], Cause::BadCertificate, why)
     }
 
     /// Explains that no certificate at hand has the name of the signer that a path needs next.
-    fn unknown(&self, path: &[&Link<'_>]) -> Refusal {
-        let last = path[path.len() - 1];
+    fn unknown(&self, path: &[&Candidate<'_>]) -> Refusal {
+        let last = &path[path.len() - 1].link;
         // Such a signature is refused even if the authority is trusted.
         if let Err(why) = Method::read(&last.x509.signature_algorithm)
             && !last.is_self_issued()
@@ -293,11 +303,16 @@ impl Search<'_> {
     }
 
     /// A refusal because of the last certificate of a path. `why` follows that certificate's name.
-    fn refusal(&self, path: &[&Link<'_>], cause: Cause, why: impl std::fmt::Display) -> Refusal {
-        let (end, owner) = (self.claim.owner.name(), path[0].certificate.owner());
+    fn refusal(
+        &self,
+        path: &[&Candidate<'_>],
+        cause: Cause,
+        why: impl std::fmt::Display,
+    ) -> Refusal {
+        let (end, owner) = (self.claim.owner.name(), path[0].link.certificate.owner());
         let text = match path {
             [_, .., last] => {
-                let signer = last.certificate.owner();
+                let signer = last.link.certificate.owner();
                 format!(
                     "the {end}'s certificate ({owner}) depends on the certificate {signer}, which {why}"
                 )

@@ -1,83 +1,126 @@
 //! The names for which an authority may vouch (`nameConstraints`), as Go compares them.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use x509_parser::asn1_rs::{Any, Class, FromDer as _};
 use x509_parser::prelude::GeneralName;
 
+use super::subtrees::{Domains, Networks};
 use crate::certificate::address;
 
 /// The names for which an authority may vouch.
-#[derive(Debug, Default)]
-pub(super) struct Constraints<'a> {
-    permitted: Vec<GeneralName<'a>>,
-    excluded: Vec<GeneralName<'a>>,
+#[derive(Debug)]
+pub(super) struct Constraints {
+    permitted: Subtrees,
+    excluded: Subtrees,
+    /// Whether all are about kinds of names that are compared.
+    pub(super) are_understood: bool,
 }
 
-/// The result for one name.
+/// One list of constraints.
+#[derive(Debug, Default)]
+struct Subtrees {
+    /// The tags of the kinds of names that it has.
+    kinds: BTreeSet<u32>,
+    hosts: Domains,
+    uris: Domains,
+    mail_hosts: Domains,
+    /// Users with their hosts, which are in lower case.
+    mailboxes: BTreeSet<(String, String)>,
+    networks: Networks,
+}
+
+/// The result for the names of a certificate.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Allowed,
-    /// Go cannot compare the name, but no constraint is about its kind.
+    /// Go cannot compare a name, but no constraint is about its kind.
     Malformed,
-    /// The name, as text.
+    /// The first name that is not allowed, as text.
     Refused(String),
 }
 
-impl<'a> Constraints<'a> {
+impl Constraints {
     /// Reads the extension; `None` if it is malformed. The parser of certificates would drop malformed parts.
-    pub(super) fn read(value: &'a [u8]) -> Option<Self> {
-        let mut read = Self::default();
+    pub(super) fn read(value: &[u8]) -> Option<Self> {
+        let (mut permitted, mut excluded) = (Subtrees::default(), Subtrees::default());
+        let mut are_understood = None;
         for list in elements(Any::from_der(value).ok()?.1.data)? {
-            let names = match (list.class(), list.tag().0) {
-                (Class::ContextSpecific, 0) => &mut read.permitted,
-                (Class::ContextSpecific, 1) => &mut read.excluded,
+            let subtrees = match (list.class(), list.tag().0) {
+                (Class::ContextSpecific, 0) => &mut permitted,
+                (Class::ContextSpecific, 1) => &mut excluded,
                 _ => return None,
             };
             for subtree in elements(list.data)? {
-                names.push(GeneralName::from_der(subtree.data).ok()?.1);
+                let name =
+                    Some(GeneralName::from_der(subtree.data).ok()?.1).filter(is_constraint)?;
+                *are_understood.get_or_insert(true) &= is_understood(&name);
+                subtrees.add(&name);
             }
         }
-        (read.all().next().is_some() && read.all().all(is_constraint)).then_some(read)
+        // An extension without any constraint is malformed, too.
+        Some(Self { permitted, excluded, are_understood: are_understood? })
     }
 
-    /// Whether all are about kinds of names that are compared.
-    pub(super) fn are_understood(&self) -> bool {
-        self.all().all(is_understood)
-    }
-
-    pub(super) fn judge(&self, name: &GeneralName<'_>) -> Verdict {
-        let Some(kind) = kind_of(name) else { return Verdict::Allowed };
-        let text = match name {
-            GeneralName::RFC822Name(text) | GeneralName::DNSName(text) | GeneralName::URI(text) => {
-                (*text).to_owned()
-            }
-            GeneralName::IPAddress(bytes) if let Some(address) = address(bytes) => {
-                address.to_string()
-            }
-            _ => "a malformed name".to_owned(),
-        };
-        let of_kind = |constraint: &&GeneralName<'_>| kind_of(constraint) == Some(kind);
-        let mut permitted = self.permitted.iter().filter(of_kind).peekable();
-        let mut excluded = self.excluded.iter().filter(of_kind).peekable();
-        let is_open = permitted.peek().is_none();
-        if !is_comparable(name) {
-            return if is_open && excluded.peek().is_none() {
-                Verdict::Malformed
+    pub(super) fn judge(&self, names: &[GeneralName<'_>]) -> Verdict {
+        let mut verdict = Verdict::Allowed;
+        for name in names {
+            let Some(kind) = kind_of(name) else { continue };
+            let is_open = !self.permitted.kinds.contains(&kind);
+            let is_allowed = if is_comparable(name) {
+                (is_open || self.permitted.cover(name, false)) && !self.excluded.cover(name, true)
             } else {
-                Verdict::Refused(text)
+                verdict = Verdict::Malformed;
+                is_open && !self.excluded.kinds.contains(&kind)
             };
+            if !is_allowed {
+                return Verdict::Refused(text_of(name));
+            }
         }
-        let is_permitted =
-            is_open || permitted.any(|constraint| covers(constraint, name, is_within));
-        match is_permitted && !excluded.any(|constraint| covers(constraint, name, may_be_within)) {
-            true => Verdict::Allowed,
-            false => Verdict::Refused(text),
+        verdict
+    }
+}
+
+impl Subtrees {
+    fn add(&mut self, constraint: &GeneralName<'_>) {
+        self.kinds.extend(kind_of(constraint));
+        match constraint {
+            GeneralName::DNSName(domain) => self.hosts.add(domain),
+            GeneralName::URI(domain) => self.uris.add(domain),
+            GeneralName::RFC822Name(text) => match mailbox(text) {
+                Some((user, host)) => _ = self.mailboxes.insert((user, host.to_ascii_lowercase())),
+                None => self.mail_hosts.add(text),
+            },
+            GeneralName::IPAddress(bytes) => self.networks.add(bytes),
+            _ => {}
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = &GeneralName<'a>> {
-        self.permitted.iter().chain(&self.excluded)
+    /// Whether a constraint applies to a name. With `as_wildcard`, it need only apply to one host for which the name stands.
+    fn cover(&self, name: &GeneralName<'_>, as_wildcard: bool) -> bool {
+        match name {
+            GeneralName::DNSName(host) => self.hosts.cover(host, as_wildcard),
+            GeneralName::URI(uri) => {
+                host_of(uri).is_some_and(|host| self.uris.cover(host, as_wildcard))
+            }
+            GeneralName::RFC822Name(text) => mailbox(text).is_some_and(|(user, host)| {
+                self.mailboxes.contains(&(user, host.to_ascii_lowercase()))
+                    || self.mail_hosts.cover(host, as_wildcard)
+            }),
+            GeneralName::IPAddress(bytes) => self.networks.cover(bytes),
+            _ => false,
+        }
+    }
+}
+
+fn text_of(name: &GeneralName<'_>) -> String {
+    match name {
+        GeneralName::RFC822Name(text) | GeneralName::DNSName(text) | GeneralName::URI(text) => {
+            (*text).to_owned()
+        }
+        GeneralName::IPAddress(bytes) if let Some(address) = address(bytes) => address.to_string(),
+        _ => "a malformed name".to_owned(),
     }
 }
 
@@ -149,49 +192,6 @@ fn is_comparable(name: &GeneralName<'_>) -> bool {
         }),
         other => !is_malformed(other),
     }
-}
-
-/// Whether a constraint applies to a name. `within` compares a host with a domain.
-fn covers(
-    constraint: &GeneralName<'_>,
-    name: &GeneralName<'_>,
-    within: fn(&str, &str) -> bool,
-) -> bool {
-    match (constraint, name) {
-        (GeneralName::DNSName(domain), GeneralName::DNSName(host)) => within(host, domain),
-        (GeneralName::URI(domain), GeneralName::URI(uri)) => {
-            host_of(uri).is_some_and(|host| within(host, domain))
-        }
-        (GeneralName::RFC822Name(constraint), GeneralName::RFC822Name(name)) => mailbox(name)
-            .is_some_and(|(user, host)| match mailbox(constraint) {
-                Some((only, domain)) => user == only && host.eq_ignore_ascii_case(domain),
-                None => within(host, constraint),
-            }),
-        (GeneralName::IPAddress(constraint), GeneralName::IPAddress(name)) => {
-            let (network, mask) = constraint.split_at(constraint.len() / 2);
-            let mut bytes = name.iter().zip(network).zip(mask);
-            name.len() == mask.len()
-                && bytes.all(|((own, network), mask)| (own ^ network) & mask == 0)
-        }
-        _ => false,
-    }
-}
-
-/// Whether a host is this domain or below it. A domain that begins with a dot means only the hosts below it.
-fn is_within(host: &str, domain: &str) -> bool {
-    let (host, domain) = (host.to_ascii_lowercase(), domain.to_ascii_lowercase());
-    let before = host.strip_suffix(&domain);
-    before.is_some_and(|before| {
-        before.is_empty() || before.ends_with('.') || domain.is_empty() || domain.starts_with('.')
-    })
-}
-
-/// The same, or the host is a wildcard that stands for the domain, among others.
-fn may_be_within(host: &str, domain: &str) -> bool {
-    let parents = host.split_once('.').zip(domain.split_once('.'));
-    is_within(host, domain)
-        || host.starts_with('*')
-            && parents.is_some_and(|((_, own), (_, other))| own.eq_ignore_ascii_case(other))
 }
 
 fn is_domain(text: &str) -> bool {

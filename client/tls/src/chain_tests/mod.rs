@@ -1,5 +1,6 @@
 //! Chains that no usual program writes.
 
+mod costs;
 mod forms;
 
 use crate::testing::{Draft, sequence, value};
@@ -35,7 +36,11 @@ fn host(name: impl AsRef<[u8]>) -> Vec<u8> {
     value(0x82, [name])
 }
 
+/// The bytes of a different OID for each number below 16,384.
+fn small_id(number: u16) -> [u8; 3] {
+    [0x2a, (number >> 7).to_le_bytes()[0], number.to_le_bytes()[0] & 0x7f]
+}
+
 fn many_extensions(count: u16) -> Vec<Vec<u8>> {
-    let id = |number: u16| [0x2a, (number >> 7).to_le_bytes()[0], number.to_le_bytes()[0] & 0x7f];
-    (0..count).map(|number| sequence([oid(&id(number)), vec![4, 0]])).collect()
+    (0..count).map(|number| sequence([oid(&small_id(number)), vec![4, 0]])).collect()
 }
