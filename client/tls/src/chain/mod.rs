@@ -3,7 +3,8 @@
 //! The TLS library has the rules of the public web, which refuse much that private CAs issue, and no library has Go's.
 //! `tests/peers/certificates` compares these rules with Go itself.
 //!
-//! One difference is deliberate: Go refuses some malformed details that restrict nothing. They get a [`Warning`].
+//! Two differences are deliberate. Go refuses some malformed details that restrict nothing; they get a [`Warning`]. And
+//! Go skips empty parts of names and bytes after a field; they are refused, because parsers disagree about them.
 
 mod candidates;
 mod link;
