@@ -27,6 +27,10 @@ type link struct {
 	names      [][]byte
 	extensions map[string]extension
 	repeated   [][]byte
+	// changedName replaces its subject, also as the issuer of other links.
+	changedName []byte
+	// These change its bytes before and after the signature.
+	changeBody, changeSigned func([]byte) []byte
 }
 
 type extension struct {
@@ -99,10 +103,21 @@ func (l *link) signedBy(signer *link) []byte {
 		fields = append(fields, tagged(0xa3, sequence(extensions...)))
 	}
 	signed := sequence(fields...)
-	return sequence(signed, algorithm, tagged(0x03, []byte{0}, signer.key.sign(signed, l.hash, l.salt)))
+	if l.changeBody != nil {
+		signed = l.changeBody(signed)
+		algorithm = namedAlgorithm(signed, algorithm)
+	}
+	whole := sequence(signed, algorithm, tagged(0x03, []byte{0}, signer.key.sign(signed, l.hash, l.salt)))
+	if l.changeSigned != nil {
+		return l.changeSigned(whole)
+	}
+	return whole
 }
 
 func (l *link) subject() []byte {
+	if l.changedName != nil {
+		return l.changedName
+	}
 	return sequence(tagged(0x31, sequence(oid("2.5.4.3"), tagged(l.nameTag, []byte(l.name)))))
 }
 

@@ -23,6 +23,8 @@ var curves = map[string]string{
 	"P-224": "1.3.132.0.33", "P-256": "1.2.840.10045.3.1.7", "P-384": "1.3.132.0.34", "P-521": "1.3.132.0.35",
 }
 
+var ellipticCurves = []elliptic.Curve{elliptic.P256(), elliptic.P384(), elliptic.P521()}
+
 // newKeys derives keys from the seed. Go's own generators ignore their source of randomness.
 func newKeys(random *rand.Rand) (keys []key) {
 	p256, p384, p521 := elliptic.P256(), elliptic.P384(), elliptic.P521()

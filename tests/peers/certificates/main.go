@@ -1,9 +1,11 @@
 // Command certificates makes chains and keys at random, and shakes hands with each three times: with itself, which
 // gives Go's verdict, and twice with the program at an address, once showing the chain and once judging it.
 //
-// Usage: certificates SEED COUNT ADDRESS
+// Usage: certificates SEED COUNT ADDRESS [changed]
 //
-// Each case is a line of JSON on stdout, written before its two connections are opened.
+// With "changed", the chains have changed bytes, and are only shown.
+//
+// Each case is a line of JSON on stdout, written before its connections are opened.
 package main
 
 import (
@@ -15,7 +17,10 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"slices"
 	"strconv"
+	"syscall"
+	"time"
 )
 
 // A meeting has the settings of a handshake that do not depend on the chain.
@@ -38,6 +43,11 @@ type report struct {
 	// Go's errors; empty if it accepts. The second is for the same chain without its harmless oddities.
 	Refusal      string
 	PlainRefusal string
+	// Whether Go can parse all certificates, and then the common name of the first one.
+	IsReadable bool
+	User       string
+	// The CPU time of both ends of Go's own handshake.
+	Nanoseconds time.Duration
 }
 
 func main() {
@@ -46,24 +56,71 @@ func main() {
 	keys := newKeys(random)
 	own := must(net.Listen("tcp", "127.0.0.1:0"))
 	server := (&plan{links: []*link{newLink("server", keys[0])}}).build(false)
+	isChanged, draw := len(os.Args) > 4, newPlan
+	if isChanged {
+		draw = newChangedPlan
+	}
 	for range count {
-		plan := newPlan(random, keys)
+		plan := draw(random, keys)
 		meeting := newMeeting(random, plan)
 		built := plan.build(true)
-		check(json.NewEncoder(os.Stdout).Encode(report{
-			meeting:      meeting,
-			Traits:       plan.traits,
-			Causes:       plan.causes,
-			Chain:        encode(built.shown.Certificate),
-			Key:          plan.links[0].key.encode(random),
-			Trusted:      encode(built.trusted),
-			Refusal:      meeting.verdict(own, built, server),
-			PlainRefusal: meeting.verdict(own, plan.build(false), server),
-		}))
+		line := report{
+			meeting: meeting,
+			Traits:  plan.traits,
+			Causes:  plan.causes,
+			Chain:   encode(built.shown.Certificate),
+			Key:     plan.links[0].key.encode(random),
+			Trusted: encode(built.trusted),
+		}
+		before := cpuTime()
+		line.Refusal = meeting.verdict(own, built, server)
+		line.Nanoseconds = cpuTime() - before
+		if all := built.parse(); all != nil {
+			line.IsReadable, line.User = true, all[0].Subject.CommonName
+		}
+		if !isChanged {
+			line.PlainRefusal = meeting.verdict(own, plan.build(false), server)
+		}
+		check(json.NewEncoder(os.Stdout).Encode(line))
 		// The other program sees these results at its end.
 		_ = meeting.show(must(net.Dial("tcp", os.Args[3])), built)
-		_ = meeting.judge(must(net.Dial("tcp", os.Args[3])), built, server)
+		if !isChanged {
+			_ = meeting.judge(must(net.Dial("tcp", os.Args[3])), built, server)
+		}
 	}
+}
+
+func cpuTime() time.Duration {
+	var usage syscall.Rusage
+	check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// parse returns the shown certificates and then the trusted ones, or nil if Go cannot read one of them.
+func (b built) parse() (all []*x509.Certificate) {
+	for _, der := range slices.Concat(b.shown.Certificate, b.trusted) {
+		parsed, err := x509.ParseCertificate(der)
+		if err != nil {
+			return nil
+		}
+		all = append(all, parsed)
+	}
+	return all
+}
+
+// isValid is Go's verdict on a chain without a handshake.
+func (b built) isValid(p *plan) bool {
+	all := b.parse()
+	if all == nil {
+		return false
+	}
+	options := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), DNSName: p.host}
+	options.Roots.AddCert(all[len(all)-1])
+	for _, one := range all {
+		options.Intermediates.AddCert(one)
+	}
+	_, err := all[0].Verify(options)
+	return err == nil
 }
 
 func newMeeting(random *rand.Rand, plan *plan) meeting {
