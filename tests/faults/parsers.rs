@@ -38,6 +38,7 @@ macro_rules! targets {
 targets! {
     authority: 2000,
     bbolt: 200,
+    chains: 1000,
     codecs: 20_000,
     etcd_wal: 300,
     grpc_frames: 500,

@@ -6,6 +6,7 @@
 
 mod authority;
 mod bbolt;
+mod chains;
 mod codecs;
 mod connection;
 mod etcd_wal;
@@ -32,6 +33,7 @@ const MEMORY_BYTES_MAX: u64 = 256 << 20;
 pub const TARGETS: &[Target] = &[
     Target { name: "authority", seeds: authority::seeds, check: authority::check },
     Target { name: "bbolt", seeds: bbolt::seeds, check: bbolt::check },
+    Target { name: "chains", seeds: chains::seeds, check: chains::check },
     Target { name: "codecs", seeds: codecs::seeds, check: codecs::check },
     Target { name: "etcd_wal", seeds: etcd_wal::seeds, check: etcd_wal::check },
     Target { name: "grpc_frames", seeds: grpc_frames::seeds, check: grpc_frames::check },
