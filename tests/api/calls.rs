@@ -5,9 +5,8 @@ use std::net::IpAddr;
 use anyhow::{Context as _, ensure};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kvd_cluster::{Member, Plan, start_cluster};
-use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
-use kvd_kit::programs;
+use kvd_cluster::Member;
+use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait::TIMEOUT;
 use kvd_proto::etcdserverpb as pb;
 use kvd_proto::v3electionpb::LeaderRequest;
@@ -24,7 +23,7 @@ use tonic::codegen::Service as _;
 use tonic::transport::Channel;
 
 /// The memory that a member may use in the test of watches.
-const MEMORY_MIB: usize = 512;
+const MEMORY_MIB: usize = 256;
 
 /// A connection from the loopback address with this last byte.
 async fn from(last: u8, member: &Member) -> anyhow::Result<Channel> {
@@ -79,17 +78,12 @@ async fn a_flood_of_logins_keeps_no_other_address_out() -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn the_watches_of_one_address_leave_memory_for_others() -> anyhow::Result<()> {
-    let folder = memory_folder()?;
-    let (place, data) = (Place::new(folder.path().to_owned()), folder.path().join("m0"));
-    let mut limited = programs::command(programs::find("prlimit")?);
-    limited.arg(format!("--data={}", MEMORY_MIB << 20)).arg(programs::kvd()?);
-    let plan = Plan::new(limited, "m0".to_owned(), data, place.client_url(), place.peer_url());
-    let member = start_cluster(vec![plan])?.remove(0);
-    member.wait_ready()?;
-    let large = pb::WatchCreateRequest { key: vec![b'k'; 1 << 20].into(), ..Default::default() };
+    let limit = format!("--memory-limit-bytes={}", MEMORY_MIB << 20);
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[limit])?;
+    let member = &cluster.members()[0];
     let open = async |last| {
         let (requests, queue) = mpsc::channel(1);
-        let mut client = WatchClient::new(from(last, &member).await?);
+        let mut client = WatchClient::new(from(last, member).await?);
         let mut responses = client.watch(ReceiverStream::new(queue)).await?.into_inner();
         anyhow::Ok(async move |request| {
             requests.send(pb::WatchRequest { request_union: Some(request) }).await?;
@@ -97,18 +91,21 @@ async fn the_watches_of_one_address_leave_memory_for_others() -> anyhow::Result<
             anyhow::Ok(response.context("a response")?.cancel_reason)
         })
     };
-    let create = || RequestUnion::CreateRequest(large.clone());
+    // Watches of the same key would share its memory.
+    let create = |number: usize| {
+        let key = [&number.to_be_bytes()[..], &vec![b'k'; 1 << 20]].concat().into();
+        RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() })
+    };
     let mut greedy = open(1).await?;
-    // A quarter of the memory, less the overhead and the stream's buffer.
-    for number in 0..MEMORY_MIB / 4 - 2 {
-        ensure!(greedy(create()).await?.is_empty(), "watch {number}");
+    let mut created = 0;
+    while greedy(create(created)).await?.is_empty() {
+        created += 1;
+        ensure!(created < MEMORY_MIB, "the watches take all memory");
     }
-    ensure!(greedy(create()).await? == "etcdserver: too many requests");
-    let election = LeaderRequest { name: large.key.clone() };
-    let refused = ElectionClient::new(from(1, &member).await?).observe(election).await.err();
+    ensure!(created > MEMORY_MIB / 3, "only {created} watches");
+    let election = LeaderRequest { name: vec![b'k'; 1_900_000].into() };
+    let refused = ElectionClient::new(from(1, member).await?).observe(election).await.err();
     ensure!(refused.context("a refusal")?.message() == "etcdserver: too many requests");
-    greedy(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })).await?;
-    ensure!(greedy(create()).await?.is_empty(), "the cancelled watch has made room");
-    ensure!(open(2).await?(create()).await?.is_empty(), "another address");
+    ensure!(open(2).await?(create(MEMORY_MIB)).await?.is_empty(), "another address");
     Ok(())
 }

@@ -2,10 +2,11 @@
 
 use anyhow::{Context as _, ensure};
 use kvd_client::Options;
+use kvd_client::proto::etcdserverpb::range_request::SortTarget;
 use kvd_client::proto::etcdserverpb::request_op::Request as Op;
 use kvd_client::proto::etcdserverpb::{
-    AuthRoleAddRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, StatusResponse,
+    AuthRoleAddRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, StatusResponse,
 };
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::auth::{guarded, run_all};
@@ -66,13 +67,15 @@ impl Scene {
 fn a_refused_request_is_not_in_the_log() -> anyhow::Result<()> {
     let scene = Scene::new(3, &["--max-response-bytes=1000000"])?;
     scene.root.put("large", vec![0; 600_000])?;
+    scene.root.put("larger", vec![0; 600_000])?;
     let put_w = |change: fn(&mut PutRequest)| {
         let mut request = put("w", 1);
         change(&mut request);
         Call::new("KV/Put", &request)
     };
     let nested = |op| Call::new("KV/Txn", &txn([Op::RequestTxn(txn([op]))]));
-    let delete = DeleteRangeRequest { key: "large".into(), prev_kv: true, ..Default::default() };
+    let by_value = RangeRequest { sort_target: SortTarget::Value.into(), ..prefix("large") };
+    let sorts = txn([Op::RequestPut(put("w", 1)), Op::RequestRange(by_value)]);
     let role = AuthRoleAddRequest { name: "reader".into() };
     let cases = [
         ("nobody", put_w(|_| {}), DENIED),
@@ -88,7 +91,7 @@ fn a_refused_request_is_not_in_the_log() -> anyhow::Result<()> {
             "future",
         ),
         ("root", Call::new("Auth/RoleAdd", &role), "already exists"),
-        ("root", Call::new("KV/DeleteRange", &delete), "--max-response-bytes"),
+        ("root", Call::new("KV/Txn", &sorts), "--max-response-bytes"),
         // A transaction that only reads needs no entry, however it is nested.
         ("nobody", Call::new("KV/Txn", &txn([Op::RequestTxn(txn([]))])), DONE),
         ("root", nested(Op::RequestRange(prefix("a"))), DONE),

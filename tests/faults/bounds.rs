@@ -5,14 +5,18 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 use h2::RecvStream;
 use kvd_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget};
+use kvd_client::proto::etcdserverpb::kv_client::KvClient;
 use kvd_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_client::proto::etcdserverpb::request_op::Request as Op;
+use kvd_client::proto::etcdserverpb::response_op::Response as OpResponse;
 use kvd_client::proto::etcdserverpb::watch_client::WatchClient;
 use kvd_client::proto::etcdserverpb::watch_request::RequestUnion;
 use kvd_client::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest,
-    RangeRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+    RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
+use kvd_client::proto::mvccpb::Event;
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait;
 use kvd_tests::fault::bulk::{delete_all, fill};
@@ -51,8 +55,8 @@ fn a_transaction_that_asks_for_too_much_is_refused_and_changes_nothing() -> anyh
         (0..4).fold(Op::RequestRange(prefix("x")), |op, _| Op::RequestTxn(txn(vec![op; 16])));
     for url in cluster.endpoints() {
         for (request, text) in [
-            (txn(ranges(127)), "--max-response-bytes"),
-            (writing(ranges(127)), "--max-response-bytes"),
+            (txn(vec![Op::RequestTxn(txn(ranges(60))); 60]), "2 GiB"),
+            (writing(vec![Op::RequestTxn(txn(ranges(60))); 60]), "2 GiB"),
             (TxnRequest { compare: vec![compare.clone(); 127], ..writing(vec![]) }, "split it"),
             (writing(vec![tree.clone()]), "too many operations"),
         ] {
@@ -71,22 +75,55 @@ fn a_transaction_that_asks_for_too_much_is_refused_and_changes_nothing() -> anyh
     caller.ensure_same_hashes()
 }
 
-/// Its ranges read its own put, which no member can foresee.
+/// Each member answers, whether it leads or not. The answers are larger than any share of its memory.
 #[test]
-fn a_write_whose_answer_outgrows_the_memory_is_reported_as_applied() -> anyhow::Result<()> {
-    let cluster = Cluster::start_in_memory(
-        &Program::kvd()?,
-        1,
-        &["--max-response-bytes=1000000".to_owned()],
-    )?;
-    let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
-    let ops = |key, count| {
-        [vec![Op::RequestPut(put(key, 100_000))], vec![Op::RequestRange(prefix(key)); count]]
-    };
-    ensure!(ask(&caller, url, &Call::new("KV/Txn", &txn(ops("few", 3).concat())))?? > 300_000);
-    let answer = ask(&caller, url, &Call::new("KV/Txn", &txn(ops("many", 100).concat())))?;
-    let revision = caller.get("many")?.context("it was applied")?.mod_revision;
-    ensure_refused(answer, &format!("request was applied at revision {revision}"))
+fn transactions_and_deletes_have_large_answers() -> anyhow::Result<()> {
+    const KEYS: usize = 300;
+    let flags = ["--memory-limit-bytes=67108864", "--max-response-bytes=1000000"];
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &flags.map(str::to_owned))?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    for (name, url) in ["a/", "b/", "c/"].into_iter().zip(cluster.endpoints()) {
+        let revision = fill(&caller, name, KEYS, 10_000)?;
+        let all = prefix(name);
+        let delete = DeleteRangeRequest {
+            key: all.key.clone(),
+            range_end: all.range_end.clone(),
+            prev_kv: true,
+        };
+        let range = || Op::RequestRange(all.clone());
+        let added = Op::RequestPut(put(format!("{name}added"), 7));
+        let (read, written, deleted) = caller.run(|_| async {
+            let channel = Channel::from_shared(url.clone())?.connect().await?;
+            let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
+            let read = kv.txn(txn([range(), Op::RequestTxn(txn([range()]))])).await?;
+            let written = kv.txn(txn([range(), added.clone(), range()])).await?;
+            anyhow::Ok((
+                read.into_inner(),
+                written.into_inner(),
+                kv.delete_range(delete.clone()).await?.into_inner(),
+            ))
+        })?;
+        let (read, written) = (ranges_of(read), ranges_of(written));
+        let ([first, second], [before, after]) = (&read[..], &written[..]) else {
+            anyhow::bail!("each transaction has two ranges");
+        };
+        ensure!(first.kvs.len() == KEYS && first.kvs.iter().all(|kv| kv.value.len() == 10_000));
+        ensure!(first == second && first == before, "a range does not see the put after it");
+        ensure!(after.kvs[..KEYS] == first.kvs && after.kvs[KEYS].mod_revision == revision + 1);
+        ensure!(after.header.is_some_and(|header| header.revision == revision + 1));
+        ensure!(deleted.prev_kvs == after.kvs && deleted.deleted == after.count);
+    }
+    Ok(())
+}
+
+fn ranges_of(response: TxnResponse) -> Vec<RangeResponse> {
+    let responses = response.responses.into_iter().filter_map(|op| op.response);
+    let ranges = responses.flat_map(|response| match response {
+        OpResponse::ResponseRange(range) => vec![range],
+        OpResponse::ResponseTxn(nested) => ranges_of(nested),
+        _ => Vec::new(),
+    });
+    ranges.collect()
 }
 
 #[test]
@@ -129,7 +166,7 @@ fn a_client_that_takes_no_answers_keeps_others_waiting_only_for_a_while() -> any
     let cluster = Cluster::start_in_memory(
         &Program::kvd()?,
         1,
-        &["--max-response-bytes=2000000".to_owned()],
+        &["--memory-limit-bytes=67108864".to_owned()],
     )?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
     fill(&caller, "key", 80, 10_000)?;
@@ -147,41 +184,53 @@ fn a_client_that_takes_no_answers_keeps_others_waiting_only_for_a_while() -> any
 }
 
 #[test]
-fn a_watcher_gets_a_large_revision_whole_or_is_told_that_it_cannot() -> anyhow::Result<()> {
+fn a_watcher_gets_a_large_revision_whole() -> anyhow::Result<()> {
     const KEYS: usize = 9_000;
-    let cluster = Cluster::start_in_memory(
-        &Program::kvd()?,
-        1,
-        &["--max-response-bytes=2000000".to_owned()],
-    )?;
+    let flags = ["--memory-limit-bytes=67108864", "--max-response-bytes=1000000"];
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &flags.map(str::to_owned))?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
-    let start_revision = fill(&caller, "key", KEYS, 300)? + 1;
-    let watch = |prev_kv| {
+    let start_revision = fill(&caller, "key", KEYS, 900)? + 1;
+    let watch = |(prev_kv, fragment)| {
         let RangeRequest { key, range_end, .. } = prefix("key");
-        let watch =
-            WatchCreateRequest { key, range_end, start_revision, prev_kv, ..Default::default() };
+        let watch = WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            prev_kv,
+            fragment,
+            ..Default::default()
+        };
         WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) }
     };
     let responses = caller.run(|client| async move {
         let channel = Channel::from_shared(url.clone())?.connect().await?;
-        let requests = tokio_stream::iter([watch(true), watch(false)]);
-        let mut stream = WatchClient::new(channel).watch(requests).await?.into_inner();
-        let mut responses = Vec::new();
-        while responses.len() < 4 {
-            responses.push(
-                timeout(wait::TIMEOUT, stream.message()).await??.context("the stream goes on")?,
-            );
-            if responses.len() == 2 {
-                let RangeRequest { key, range_end, .. } = prefix("key");
-                client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await?;
-            }
+        let requests = tokio_stream::iter([(true, false), (true, true), (false, false)].map(watch));
+        let mut watches = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut stream = watches.watch(requests).await?.into_inner();
+        let RangeRequest { key, range_end, .. } = prefix("key");
+        client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await?;
+        Connection::open(url).await?.call(&Call::new("KV/Put", &put("key-later", 1))).await??;
+        let (mut responses, mut later) = ([(); 3].map(|()| Vec::new()), 0);
+        while later < 3 {
+            let response =
+                timeout(wait::TIMEOUT, stream.message()).await??.context("the stream goes on")?;
+            ensure!(!response.canceled, "{}", response.cancel_reason);
+            let last = response.events.last().and_then(|event| event.kv.as_ref());
+            later += usize::from(last.is_some_and(|kv| kv.mod_revision > start_revision));
+            responses[usize::try_from(response.watch_id)?]
+                .extend((!response.created).then_some(response));
         }
-        anyhow::Ok(responses.split_off(2))
+        anyhow::Ok(responses)
     })?;
-    let of =
-        |id| responses.iter().find(|it| it.watch_id == id).context("each watch has a response");
-    ensure!(of(0)?.canceled && of(0)?.cancel_reason.contains("--max-response-bytes"));
-    ensure!(of(1)?.events.len() == KEYS && !of(1)?.canceled);
+    let [whole, fragments, plain] = &responses;
+    let events =
+        |all: &[WatchResponse]| Vec::from_iter(all.iter().flat_map(|it| it.events.clone()));
+    let has_previous =
+        |event: &Event| event.prev_kv.as_ref().is_some_and(|kv| kv.value.len() == 900);
+    ensure!(whole[0].events.len() == KEYS && whole[0].events.iter().all(has_previous));
+    ensure!(events(fragments) == events(whole) && events(plain).len() == KEYS + 1);
+    let ends = fragments.iter().filter(|it| !it.fragment).count();
+    ensure!(fragments.len() > 4 && ends == 2, "{} responses", fragments.len());
     Ok(())
 }
 
@@ -207,12 +256,15 @@ fn the_keys_of_a_lease_are_a_response_like_any_other() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each watch begins after the one before has its events, so none shares them with another.
 #[test]
 fn watchers_that_take_no_events_give_way_once_they_fill_the_budget() -> anyhow::Result<()> {
-    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let cluster = Cluster::start_in_memory(
+        &Program::kvd()?,
+        1,
+        &["--memory-limit-bytes=67108864".to_owned()],
+    )?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
-    let start_revision = fill(&caller, "key", 8_000, 5_000)? + 1;
+    let start_revision = fill(&caller, "key", 2_000, 5_000)? + 1;
     delete_all(&caller, "key")?;
     let RangeRequest { key, range_end, .. } = prefix("key");
     let watch =
@@ -233,8 +285,8 @@ fn watchers_that_take_no_events_give_way_once_they_fill_the_budget() -> anyhow::
         caller.run(|_| async { timeout(wait::TIMEOUT, events).await }).ok().transpose()
     };
     let mut unread = Vec::new();
-    // The budget has room for six revisions of 40 MB.
-    for _ in 0..6 {
+    // The budget has room for eight chunks, and each watcher keeps at least one.
+    for _ in 0..8 {
         let mut answers = open()?;
         ensure!(receive(&mut answers)?.is_some());
         unread.push(answers);

@@ -188,7 +188,7 @@ fn salvage_reports_a_history_that_a_forced_cluster_lacks() -> Result<()> {
     (1..3).try_for_each(|member| cluster.member(member).terminate().map(drop))?;
     cluster.member(0).arguments_mut().push("--force-new-cluster".to_owned());
     cluster.member(0).restart()?;
-    // Its term passes that of the others.
+    // Its term becomes higher than the other members' term.
     for _ in 0..3 {
         cluster.member(0).restart()?;
     }

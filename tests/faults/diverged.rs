@@ -77,8 +77,12 @@ fn forge(data_dir: &Path) -> anyhow::Result<()> {
     let dir = DataDir::open(Arc::new(RealDisk::new(data_dir)), data_dir)?;
     let volume =
         SpaceWatch::new(GRAIN_BYTES, Arc::clone(dir.disk()), "member/ballast".into(), None)?;
-    let (stores, live) =
-        SledStores::open(dir, Arc::new(volume), &kvd_telemetry::metrics::Meters::default())?;
+    let (stores, live) = SledStores::open(
+        dir,
+        Arc::new(volume),
+        &kvd_member::memory::Memory::ample(),
+        &kvd_telemetry::metrics::Meters::default(),
+    )?;
     ensure!(live.broken.is_none(), "{:?}", live.broken);
     let mut state = live.state;
     let log_id = LogId { index: state.applied().index.next(), ..state.applied() };

@@ -1,111 +1,85 @@
-//! The limit on entries that wait to be applied. Writes must arrive while one long entry is applied, so this test needs
-//! an idle machine.
+//! One entry that deletes a million keys. It needs little memory, and the member serves meanwhile.
+
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use kvd_client::proto::etcdserverpb::PutRequest;
-use kvd_client::proto::etcdserverpb::kv_client::KvClient;
+use kvd_client::proto::etcdserverpb::watch_request::RequestUnion;
+use kvd_client::proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest,
+    WatchRequest,
+};
 use kvd_kit::cluster::{Cluster, Program};
-use kvd_tests::fault::bulk::{delete_all, fill};
+use kvd_kit::wait;
+use kvd_tests::fault::bulk::fill;
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::metrics::metric;
-use tokio::task::JoinSet;
-use tonic::transport::Channel;
+use kvd_tests::raw::{Call, Connection, prefix};
 
-/// Clients continue to write while one entry is applied. The number of entries that wait to be applied is limited:
-/// further writes get the error "too many requests", and are never proposed.
+const KEYS: usize = 1_000_000;
+const VALUE_BYTES: usize = 100;
+
 #[test]
-fn what_waits_to_be_applied_is_bounded() -> anyhow::Result<()> {
-    /// Limit for entries that are committed but not applied.
-    const GAP: u64 = 5_000;
-    const PUTS: usize = 6_000;
-    /// Puts that are started before other tasks get their turn.
-    const AT_ONCE: usize = 500;
+fn a_large_delete_takes_little_memory_and_holds_up_no_renewal() -> anyhow::Result<()> {
     let cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
-    let endpoints = cluster.endpoints();
-    let caller = Caller::new(&endpoints)?;
-    let mut keys = 100_000;
-    loop {
-        fill(&caller, "many/", keys, 1)?;
-        let deleting = {
-            let endpoints = endpoints.clone();
-            std::thread::spawn(move || delete_all(&Caller::new(&endpoints)?, "many/"))
+    let (url, pid) = (&cluster.endpoints()[0], cluster.members()[0].pid());
+    let caller = Caller::new(&cluster.endpoints())?;
+    let start_revision = fill(&caller, "many/", KEYS, VALUE_BYTES)? + 1;
+    let RangeRequest { key, range_end, .. } = prefix("many/");
+    let delete =
+        DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
+    let watch =
+        WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
+    let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) };
+    let read = Call::new("KV/Range", &RangeRequest { serializable: true, ..prefix("other") });
+    let renew = Call::new("Lease/LeaseKeepAlive", &LeaseKeepAliveRequest { id: 7 });
+    // The lease is so short that its renewals need the log.
+    let grant = Call::new("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 2, id: 7 });
+    let rest = anonymous_bytes(pid)?;
+    let (took, slowest, peak) = caller.run(|_| async {
+        let connection = Connection::open(url).await?;
+        let mut events =
+            connection.begin(&Call::new("Watch/Watch", &watch)).await?.await?.into_body();
+        connection.call(&grant).await??;
+        let work = async {
+            let begun = Instant::now();
+            connection.call(&Call::new("KV/DeleteRange", &delete)).await??;
+            let (took, mut bytes) = (begun.elapsed(), 0);
+            while bytes < KEYS * (VALUE_BYTES + 40) {
+                let data = tokio::time::timeout(wait::TIMEOUT, events.data()).await?;
+                let data = data.context("the watch goes on")??;
+                events.flow_control().release_capacity(data.len())?;
+                bytes += data.len();
+            }
+            anyhow::Ok(took)
         };
-        while !deleting.is_finished() && unapplied(&endpoints[0])? == 0 {}
-        let putting = {
-            let endpoints = endpoints.clone();
-            let puts = put_at_once(endpoints[0].clone(), PUTS, AT_ONCE);
-            std::thread::spawn(move || Caller::new(&endpoints)?.run(|_| puts))
+        let (mut slowest, mut peak) = (Duration::ZERO, 0);
+        let beside = async {
+            let (other, mut ticks) =
+                (Connection::open(url).await?, tokio::time::interval(Duration::from_millis(10)));
+            loop {
+                let begun = Instant::now();
+                other.call(&read).await??;
+                other.call(&renew).await??;
+                (slowest, peak) = (slowest.max(begun.elapsed()), peak.max(anonymous_bytes(pid)?));
+                ticks.tick().await;
+            }
         };
-        // All of these puts may be admitted before the first is committed, so another one follows when they wait.
-        while !deleting.is_finished() && unapplied(&endpoints[0])? <= GAP {}
-        let late = caller.raw_put(&endpoints[0], "late", Vec::new());
-        let is_late_refused = late.is_err_and(|it| it.message() == "etcdserver: too many requests");
-        let Puts { accepted, refused, unknown } =
-            putting.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
-        deleting.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
-        eprintln!(
-            "{keys} keys deleted by one entry; {accepted} puts accepted, {refused} refused, {unknown} unknown"
-        );
-        let found = caller.all(&endpoints[0], "put/")?.0.len() as u64;
-        let expected = accepted..=accepted + unknown;
-        ensure!(expected.contains(&found), "{found} puts are there of {expected:?}");
-        if refused > 0 || is_late_refused {
-            // Puts that timed out behind the entry were admitted too.
-            ensure!(found >= GAP / 2, "refused after {found}");
-            let late = caller.get("late")?;
-            ensure!(!is_late_refused || late.is_none(), "a refused put was applied");
-            return Ok(());
-        }
-        ensure!(keys < 1_000_000, "{accepted} puts were accepted and none refused");
-        delete_all(&caller, "put/")?;
-        delete_all(&caller, "late")?;
-        keys *= 2;
-    }
+        let took = tokio::select! {
+            took = work => took,
+            failed = beside => failed,
+        };
+        anyhow::Ok((took?, slowest, peak))
+    })?;
+    let above = peak.saturating_sub(rest) / 1_000_000;
+    let rest = rest / 1_000_000;
+    eprintln!(
+        "the delete took {took:.1?} and {above} MB above {rest} MB; others waited {slowest:.0?}"
+    );
+    ensure!(above < 50 && slowest < took / 2);
+    Ok(())
 }
 
-/// At most the number of entries that are committed but not applied.
-fn unapplied(endpoint: &str) -> anyhow::Result<u64> {
-    let committed =
-        metric(endpoint, "etcd_server_proposals_committed_total")?.context("no answer")?;
-    let applied = metric(endpoint, "etcd_server_proposals_applied_total")?.context("no answer")?;
-    Ok(committed.saturating_sub(applied))
-}
-
-/// The outcomes of many puts.
-#[derive(Default)]
-struct Puts {
-    accepted: u64,
-    /// Refused as too many requests.
-    refused: u64,
-    /// On a slow machine, they exceeded the request timeout, and may have been carried out.
-    unknown: u64,
-}
-
-/// Puts this many keys; starts `at_once` at a time, without waiting for answers.
-async fn put_at_once(endpoint: String, keys: usize, at_once: usize) -> anyhow::Result<Puts> {
-    // h2 closes a connection if more small answers wait to be read than half of the window, at 256 bytes each.
-    let window = u32::try_from(1024 * keys)?;
-    let endpoint = Channel::from_shared(endpoint)?.initial_connection_window_size(window);
-    let channel = endpoint.connect().await?;
-    let mut puts = JoinSet::new();
-    for number in 0..keys {
-        let mut kv = KvClient::new(channel.clone());
-        let key = format!("put/{number}").into();
-        puts.spawn(async move { kv.put(PutRequest { key, ..Default::default() }).await });
-        if number % at_once == 0 {
-            tokio::task::yield_now().await;
-        }
-    }
-    let mut ended = Puts::default();
-    while let Some(answer) = puts.join_next().await {
-        match answer? {
-            Ok(_) => ended.accepted += 1,
-            Err(status) => match status.message() {
-                "etcdserver: too many requests" => ended.refused += 1,
-                "etcdserver: request timed out" => ended.unknown += 1,
-                _ => anyhow::bail!("{status}"),
-            },
-        }
-    }
-    Ok(ended)
+fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("RssAnon")?;
+    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? << 10)
 }

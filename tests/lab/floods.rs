@@ -1,5 +1,5 @@
-//! A member with 1 GB of memory and a store of 200 MB gets each kind of expensive request from a thousand connections at
-//! once. It lives, and answers another client within a second.
+//! A member with a limit on its memory and a store of 200 MB gets each kind of expensive request from a thousand
+//! connections at once. It lives, and answers another client within a second.
 //!
 //! `KVD_ONLY` selects floods by their names.
 
@@ -48,15 +48,25 @@ enum Flood {
 }
 
 #[test]
-fn a_member_lives_through_floods_and_answers_meanwhile() -> anyhow::Result<()> {
+fn a_member_with_256_mib_lives_and_answers() -> anyhow::Result<()> {
+    lives_and_answers(256 << 20)
+}
+
+#[test]
+fn a_member_with_4_gib_lives_and_answers() -> anyhow::Result<()> {
+    lives_and_answers(4 << 30)
+}
+
+fn lives_and_answers(limit_bytes: u64) -> anyhow::Result<()> {
     programs::ensure_root()?;
     let files = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })?;
-    let limit = MemoryLimit::new(1_000_000_000)?;
+    let limit = MemoryLimit::new(limit_bytes)?;
     let mut cluster =
         Cluster::start(&Program::kvd()?, 1, &["--quota-backend-bytes=-1".to_owned()])?;
     let (pid, url) = (cluster.members()[0].pid(), cluster.endpoints().remove(0));
     limit.hold(pid)?;
+    cluster.members()[0].wait_log("the memory limit has changed")?;
     let other = Caller::new(&cluster.endpoints())?;
     fill_store(&other, &url)?;
     let (mut table, mut slowest) = (String::new(), Duration::ZERO);

@@ -26,6 +26,7 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("server/storage/syncshim", &[]),
+    ("server/allocator", &["mimalloc"]),
 ];
 
 /// The crates of kvd that each crate may depend on: those in lower layers. Tests and benchmarks may use all.
@@ -62,10 +63,14 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
             "kvd-tls",
         ],
     ),
-    ("server/bin", &["kvd", "kvd-config", "kvd-net", "kvd-telemetry", "kvd-tools"]),
+    (
+        "server/bin",
+        &["kvd", "kvd-allocator", "kvd-config", "kvd-net", "kvd-telemetry", "kvd-tools"],
+    ),
     (
         "server",
         &[
+            "kvd-allocator",
             "kvd-backup",
             "kvd-config",
             "kvd-console",

@@ -241,7 +241,9 @@ impl Salvage {
                 }
             }
         }
-        self.sources.iter().flat_map(Source::logs).for_each(|it| it.offer_puts(&view, &mut holes));
+        for log in self.sources.iter().flat_map(Source::logs) {
+            log.offer_puts(&view, &mut holes)?;
+        }
         Ok(holes)
     }
 

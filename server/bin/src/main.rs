@@ -10,9 +10,8 @@ use kvd::Ending;
 use kvd_config::{Config, Invocation};
 use kvd_net::shutdown::{Shutdown, stop_on_signals};
 
-/// Returns memory to the system that the C library's allocator would keep because of fragmentation by long-lived keys.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: kvd_allocator::Allocator = kvd_allocator::Allocator;
 
 fn main() -> ExitCode {
     // Arguments that are not UTF-8 match no flag, and the error message shows them.

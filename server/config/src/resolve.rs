@@ -84,7 +84,8 @@ pub(crate) fn config(
         auto_compaction: compaction::read(given)?,
         backup: backup::read(given)?,
         request_bytes_max: given.number("max-request-bytes")?,
-        response_bytes_max: given.number("max-response-bytes")?,
+        response_bytes_max: Some(given.number("max-response-bytes")?).filter(|it| *it > 0),
+        memory_limit_bytes: memory_limit(given)?,
         txn_ops_max: given.number("max-txn-ops")?,
         connections: connections(given)?,
         learners_max: learners_max(given)?,
@@ -233,6 +234,19 @@ fn check_times(config: &Config) -> Result<(), ConfigError> {
 fn watch_progress_interval(given: &Given) -> Result<Duration, ConfigError> {
     let interval = duration_or(given, "watch-progress-notify-interval", Duration::from_secs(600))?;
     Ok(interval.max(Duration::from_millis(100)))
+}
+
+/// Below this, the process alone would not fit, and its budgets would let one request through at a time.
+const MEMORY_LIMIT_BYTES_MIN: u64 = 32 << 20;
+
+fn memory_limit(given: &Given) -> Result<Option<u64>, ConfigError> {
+    match given.number("memory-limit-bytes")? {
+        0 => Ok(None),
+        bytes @ MEMORY_LIMIT_BYTES_MIN.. => Ok(Some(bytes)),
+        bytes => Err(ConfigError::Invalid(format!(
+            "--memory-limit-bytes is {bytes}, but must be 0 or at least {MEMORY_LIMIT_BYTES_MIN} (32 MiB)"
+        ))),
+    }
 }
 
 fn slow_request(given: &Given) -> Result<Duration, ConfigError> {

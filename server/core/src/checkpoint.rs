@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::command::Membership;
 use crate::ids::{ChangeId, LogId, Revision};
+pub use crate::mvcc::block::BlockBytes;
 use crate::outcome::Fatal;
 
 #[cfg(any(test, feature = "testing"))]
@@ -123,8 +124,8 @@ pub struct Meta {
 pub struct Checkpoint {
     /// Written last.
     pub meta: Meta,
-    /// Blocks sealed since the previous checkpoint, encoded.
-    pub blocks: Vec<(BlockId, Bytes)>,
+    /// Blocks sealed since the previous checkpoint.
+    pub blocks: Vec<(BlockId, BlockBytes)>,
     /// Table rows changed since the previous checkpoint; `None` deletes a row.
     pub rows: Vec<(Table, Bytes, Option<Bytes>)>,
     /// Blocks that are no longer part of the state at this checkpoint, grouped in runs. Each run is in order, and no

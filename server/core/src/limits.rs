@@ -116,12 +116,15 @@ pub const TXN_WORK_MAX: u64 = 64 << 20;
 /// Keys that a transaction may look at on the member that answers it, including deleted ones.
 pub const TXN_KEYS_MAX: u64 = 2 * TXN_WORK_MAX / KEY_WORK;
 
+/// Passes over the whole store that a transaction which only reads may make besides.
+pub(crate) const READ_TXN_PASSES: u64 = 4;
+
 /// Changes of one entry that are listed as events. Beyond this or [`EVENT_BYTES_MAX`], none is listed, and watchers
 /// read the revision from history: a list of a million events would take more memory than the changes themselves.
 pub const EVENTS_MAX: u64 = 8192;
 
 /// Bytes of the records of one entry's events, with those that they replace.
-pub const EVENT_BYTES_MAX: u64 = 16 << 20;
+pub const EVENT_BYTES_MAX: u64 = 4 << 20;
 
 /// Keys of one compaction step. Entries are applied between the steps, so compaction doesn't hold up writes.
 pub const COMPACT_STEP_KEYS: usize = 64;

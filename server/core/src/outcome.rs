@@ -22,6 +22,9 @@ pub struct Applied {
     pub log_id: LogId,
     /// The store's revision after this entry; for a repetition, after the entry that it repeats.
     pub revision: Revision,
+    /// The revision before this entry, from which [its answer can be built](crate::view::View::written_answer) later.
+    /// `None` for a repetition, and if the leader's release does not tell it.
+    pub revision_before: Option<Revision>,
     /// The request was applied before: the answer is the first one's, and nothing changed.
     pub repeated: bool,
     /// The answer. A rejection is the same on every member, except [`Rejection::AnswerNotKept`].
@@ -57,6 +60,7 @@ impl Applied {
         Self {
             log_id: at,
             revision,
+            revision_before: None,
             repeated: false,
             outcome,
             events: Vec::new(),
@@ -130,6 +134,17 @@ pub enum Response {
     LeaseRenew(Vec<i64>),
     /// The alarm that is raised now or was cleared; empty if there was nothing to clear.
     Alarm(Vec<(MemberId, AlarmKind)>),
+}
+
+impl Response {
+    /// The response to a put or a delete outside a transaction.
+    pub(crate) fn of_single(mut answers: Vec<OpAnswer>, _revision: Revision) -> Self {
+        match answers.pop() {
+            Some(OpAnswer::Put(answer, _)) => Self::Put(answer),
+            Some(OpAnswer::DeleteRange(answer, _)) => Self::DeleteRange(answer),
+            Some(OpAnswer::Range(..) | OpAnswer::Txn(_)) | None => Self::None,
+        }
+    }
 }
 
 /// Answer of a put.

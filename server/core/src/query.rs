@@ -4,14 +4,14 @@ mod auth;
 
 pub use self::auth::{AuthNow, RoleNamed, RoleNames, UserNamed, UserNames};
 use crate::auth::{Need, of_range, of_txn};
-use crate::command::{AlarmKind, ClusterVersion, RangeQuery, Txn, TxnOp};
+use crate::command::{AlarmKind, ClusterVersion, Command, RangeQuery, Txn, TxnOp};
 use crate::ids::{Index, MemberId, Revision};
 use crate::meter::Cost;
 use crate::mvcc::hash::KvHash;
-use crate::outcome::{RangeAnswer, Rejection, TxnAnswer};
+use crate::outcome::{RangeAnswer, Rejection};
 use crate::quota::Quota;
 use crate::tables::Members;
-use crate::view::{Access, EncodedRange, ReadError, View};
+use crate::view::{Access, EncodedAnswer, EncodedRange, ReadError, View};
 
 /// The result of a query: an answer or a refusal, unless the device failed or may not be asked.
 pub type QueryResult<T> = Result<Result<T, Rejection>, ReadError>;
@@ -27,7 +27,7 @@ pub trait Query: Send + Sync + 'static {
     }
 
     /// The most that it may cost. Most reads pass over the store at most once, and need no limit.
-    fn limit(&self) -> Cost {
+    fn limit(&self, _view: &View) -> Cost {
         Cost::ANY
     }
 
@@ -50,6 +50,10 @@ pub struct MoreKeys(pub RangeQuery);
 /// A transaction that only reads. It needs no entry in the log.
 #[derive(Clone, Debug)]
 pub struct ReadTxn(pub Txn);
+
+/// The answer of a write that was applied after this revision.
+#[derive(Clone, Debug)]
+pub struct WrittenAnswer(pub Command, pub Revision);
 
 /// The hash of the key history up to a revision; zero for the latest.
 #[derive(Clone, Copy, Debug)]
@@ -121,17 +125,17 @@ impl Query for MoreKeys {
 }
 
 impl Query for ReadTxn {
-    type Answer = TxnAnswer;
+    type Answer = EncodedAnswer;
 
     fn needs(&self) -> Vec<Need> {
         of_txn(&self.0)
     }
 
-    fn limit(&self) -> Cost {
-        Cost::TXN
+    fn limit(&self, view: &View) -> Cost {
+        view.read_txn_limit()
     }
 
-    fn read(&self, view: &View, access: Access) -> QueryResult<TxnAnswer> {
+    fn read(&self, view: &View, access: Access) -> QueryResult<EncodedAnswer> {
         // etcd sends a nested transaction through its log, so this alarm stops it.
         let mut ops = self.0.success.iter().chain(&self.0.failure);
         if view.parts.tables.is_raised(AlarmKind::Corrupt)
@@ -139,7 +143,15 @@ impl Query for ReadTxn {
         {
             return Ok(Err(Rejection::Corrupt));
         }
-        view.txn(&self.0, access)
+        view.txn_encoded(&self.0, access)
+    }
+}
+
+impl Query for WrittenAnswer {
+    type Answer = EncodedAnswer;
+
+    fn read(&self, view: &View, access: Access) -> QueryResult<EncodedAnswer> {
+        view.written_answer(&self.0, self.1, access)
     }
 }
 

@@ -46,7 +46,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Up to 32 MiB of blocks: set together with the other memory limits, which add up.
+    /// For tools, and for a member until it has applied its memory limit.
     pub const DEFAULT: Self = Self { cache_bytes: 32 << 20 };
 }
 
@@ -125,6 +125,7 @@ impl State {
         if let Some(membership) = &entry.membership {
             self.set_membership(entry.log_id, membership);
         }
+        let before = self.revision;
         let mut applied = self.result_of(entry.log_id, Done::nothing(Response::None));
         if let Some(bytes) = &entry.proposal {
             let mut proposal = decode_proposal(bytes.clone())
@@ -144,6 +145,7 @@ impl State {
             let publishes = matches!(proposal.command, Command::Publish(_));
             applied.members_changed = publishes && applied.outcome.is_ok();
         }
+        applied.revision_before = (!applied.repeated).then_some(before);
         applied.members_changed |= entry.membership.is_some();
         self.applied = entry.log_id;
         Ok(applied)
@@ -238,6 +240,11 @@ impl State {
         rows.extend(leases.chain(keys.lost.rows()));
         rows.extend(self.sessions.lock().rows());
         rows
+    }
+
+    /// Changes [`Options::cache_bytes`].
+    pub fn limit_cache(&self, bytes: usize) {
+        self.shared.history.limit_cache(bytes);
     }
 
     /// Asks the store to write the last checkpoint without pauses.

@@ -4,6 +4,7 @@
 //! Leases and sessions are not part of the snapshot: copying a million leases for each View would stop everything, so
 //! they are read as they are now.
 
+mod answers;
 mod damage;
 mod foresee;
 mod pieces;
@@ -16,23 +17,24 @@ use std::sync::{Arc, Weak};
 use crate::auth::Auth;
 use crate::checkpoint::Table;
 use crate::codec::{Format, encode_auth};
-use crate::command::{AlarmKind, ClusterVersion, Membership, RangeQuery, Txn};
+use crate::command::{AlarmKind, ClusterVersion, Membership, RangeQuery};
 use crate::compression::{Compressor, Dictionaries};
 use crate::event::{Event, EventKind, KeyValue};
 use crate::ids::{ChangeId, Index, LeaseId, LogId, MemberId, Revision};
 use crate::lease::table::{Lease, LeaseInfo, LeaseTerms};
-use crate::limits::ANSWER_OP_BYTES;
-use crate::meter::Meter;
+use crate::limits::{ANSWER_BYTES_AHEAD, ANSWER_OP_BYTES, KEY_WORK, READ_TXN_PASSES};
+use crate::meter::{Cost, Meter};
 use crate::mvcc::block::Stored;
-use crate::mvcc::encoded::Encoded;
+use crate::mvcc::encoded::Tag;
 use crate::mvcc::range::Count;
 use crate::mvcc::read::{Reader, Step};
-use crate::mvcc::{Shared, hash, txn};
-use crate::outcome::{Fatal, Lost, RangeAnswer, Rejection, TxnAnswer};
+use crate::mvcc::{Shared, hash};
+use crate::outcome::{Fatal, Lost, RangeAnswer, Rejection};
 use crate::quota::Quotas;
 use crate::sessions::{RequestCounts, SharedSessions};
 use crate::tables::{Members, Tables, row_hash};
 
+pub use self::answers::EncodedAnswer;
 pub use self::damage::{Hole, PeerCopy};
 pub use self::pieces::{EncodedKvs, EncodedRange, KvPieces};
 pub use self::sources::Sources;
@@ -74,7 +76,7 @@ pub struct View {
     meter: Option<Arc<Meter>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ViewParts {
     pub(crate) shared: Arc<Shared>,
     pub(crate) mark: Arc<Mark>,
@@ -142,13 +144,10 @@ impl View {
         query: &RangeQuery,
         access: Access,
     ) -> Result<Result<EncodedRange, Rejection>, ReadError> {
-        Ok(self.reader(access).range_encoded(query)?.map(|found| EncodedRange {
-            kvs: match found.kvs {
-                Encoded::Whole(kvs) => EncodedKvs::Whole(kvs),
-                Encoded::Large(keys) => {
-                    EncodedKvs::InPieces(Box::new(KvPieces::new(self, query, keys)))
-                }
-            },
+        let (reader, now) = (self.reader(access), self.revision().into());
+        let found = reader.range_encoded(query, now, Tag::KVS, ANSWER_BYTES_AHEAD)?;
+        Ok(found.map(|found| EncodedRange {
+            kvs: EncodedKvs::new(self, query, found.kvs),
             more: found.more,
             count: found.count,
         }))
@@ -164,17 +163,14 @@ impl View {
         self.reader(access).range(query, Count::Visited)
     }
 
-    /// Executes a transaction without puts and deletes, which needs no log entry. The caller must not pass one with
-    /// them.
-    pub fn txn(
-        &self,
-        txn: &Txn,
-        access: Access,
-    ) -> Result<Result<TxnAnswer, Rejection>, ReadError> {
-        let reader = self.reader(access);
-        match txn::plan(&reader, txn)? {
-            Ok(plan) => Ok(Ok(txn::read(&reader, &plan)?)),
-            Err(rejection) => Ok(Err(rejection)),
+    /// The limit of a transaction that only reads. It holds up no write, so it may also pass over the whole store a few
+    /// times.
+    pub fn read_txn_limit(&self) -> Cost {
+        let (keys, bytes) = (READ_TXN_PASSES * self.records(), READ_TXN_PASSES * self.live_bytes());
+        Cost {
+            keys: Cost::TXN.keys + 2 * keys,
+            work: Cost::TXN.work + KEY_WORK * keys + bytes,
+            ..Cost::ANY
         }
     }
 
@@ -197,26 +193,25 @@ impl View {
         access: Access,
         visit: &mut dyn FnMut(Event) -> ControlFlow<()>,
     ) -> Result<Result<(), Rejection>, ReadError> {
-        self.scan_with_losses(from, to, access, &mut |event| {
+        self.scan_with_losses(ChangeId { main: from, sub: 0 }, to, access, &mut |event| {
             event.map(&mut *visit).map_err(ReadError::Lost)
         })
     }
 
-    /// The same for a visitor that decides what a put with a lost value means to it.
+    /// The same from any change on, for a visitor that decides what a put with a lost value means to it.
     pub fn scan_with_losses(
         &self,
-        from: Revision,
+        from: ChangeId,
         to: Revision,
         access: Access,
         visit: &mut dyn FnMut(Result<Event, Box<Lost>>) -> Step,
     ) -> Result<Result<(), Rejection>, ReadError> {
-        if Some(from) < self.compacted() {
+        if Some(from.main) < self.compacted() {
             return Ok(Err(Rejection::Compacted));
         }
-        let start = ChangeId { main: from, sub: 0 };
         let to = to.min(self.revision());
         self.parts.shared.history.scan(
-            start,
+            from,
             to,
             access,
             &mut |record| match self.event(record)? {
@@ -315,6 +310,14 @@ impl View {
             Err(ReadError::Lost(_)) => Ok(None),
             read => read,
         }
+    }
+
+    /// The bytes of that key's wire form. The index knows them.
+    pub fn previous_bytes(&self, event: &Event) -> Option<u64> {
+        let prev = event.prev.filter(|_| self.has_before(event.change))?;
+        let keys = self.parts.shared.read();
+        let version = keys.index.get(&event.kv.key)?.at(prev.main)?;
+        keys.lost.get(prev).is_none().then(|| version.bytes())
     }
 
     /// The continuous hashes after the last entry that it includes.

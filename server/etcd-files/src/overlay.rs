@@ -96,7 +96,8 @@ impl CheckpointStore for Overlay {
             none => none.insert(tempfile::tempfile().map_err(failed)?),
         };
         for (id, block) in &checkpoint.blocks {
-            file.write_all(block).map_err(failed)?;
+            let block = block.encode();
+            file.write_all(&block).map_err(failed)?;
             later.blocks.insert(*id, (later.size_bytes, block.len()));
             later.size_bytes += block.len() as u64;
         }

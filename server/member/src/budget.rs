@@ -1,27 +1,28 @@
 //! The memory that clients' requests and answers may take on this member. A request takes its share before the memory is
-//! allocated, waits if there is none, and is refused after the request timeout. Waiting clients take turns.
+//! allocated, waits if there is none, and is refused at its deadline. Waiting clients take turns. [`Memory`] has the sizes.
 //!
 //! Budgets are taken in the order of the fields of [`Budgets`], and no request waits twice for the same one while it
 //! holds a share of it. So those who wait cannot block each other for ever.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_core::limits::{ANSWER_BYTES_AHEAD, TXN_WORK_MAX};
+use kvd_core::limits::ANSWER_BYTES_AHEAD;
 use kvd_net::{Client, Connection};
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::Unavailable;
-use crate::fair::{Demand, Flow, Permit, Semaphore, Trickle};
+use crate::fair::{Capacity, Demand, Flow, Permit, Semaphore, Throttle};
 use crate::limits::{
-    BRIEF_WORK, DECODED_BYTES, MEDIUM_SHARES_BYTES, RECEIVED_BYTES, SMALL_SHARE_BYTES,
-    SMALL_SHARES_BYTES, STALL_BYTES_PER_SECOND, STALL_GRACE, UNCOUNTED_BYTES, WAITING_BYTES,
-    WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
+    CALL_BYTES, SMALL_SHARE_BYTES, STALL_BYTES_PER_SECOND, STALL_GRACE, UNCOUNTED_BYTES,
+    WATCH_STREAM_BYTES_MIN, WINDOW_MIN,
 };
+use crate::memory::{Memory, Use};
 
 /// How often a waiting request looks for stalled clients.
 const LOOK: Duration = Duration::from_millis(250);
@@ -29,54 +30,55 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Time of long steps after which a pause follows, of a quarter of that time.
 const STEPS_WITHOUT_PAUSE: Duration = Duration::from_millis(4);
 
-/// All budgets of a member.
+/// The largest share of each pool, and the pool's eighths of its budget.
+type Classes = &'static [(u64, u64)];
+
+const SINGLE: Classes = &[(u64::MAX, 8)];
+const BY_SIZE: Classes =
+    &[(SMALL_SHARE_BYTES / 4, 1), (SMALL_SHARE_BYTES, 1), (ANSWER_BYTES_AHEAD, 2), (u64::MAX, 4)];
+
+/// All budgets of a member. [`Use`] says what each is for.
 #[derive(Debug)]
 pub struct Budgets {
-    /// The bytes that connections buffer for requests which wait for `received` or `decoded`. Nothing waits for it.
+    /// The limit from which their sizes follow.
+    pub memory: Memory,
+    /// Nothing waits for it.
     waiting: Budget,
-    /// Large messages as they arrive.
     received: Budget,
-    /// Requests from their decompression or decoding until they are answered.
+    /// For requests.
     pub decoded: Budget,
-    /// Answers, until they are sent.
+    /// For responses.
     pub answers: Budget,
-    /// The work of expensive writes that this member has proposed. Cheap writes wait in the log for no more than that.
-    pub(crate) applying: Budget,
-    /// Answers of writes that no share of `answers` covers: on the leader, and if they have grown since they were
-    /// foreseen. Nothing waits for it.
+    /// Nothing waits for it.
     pub(crate) committed: Budget,
-    /// Events, until all their watchers have them.
     pub(crate) events: Budget,
-    /// Holds writes back while their changes would pile up behind a checkpoint.
-    pub(crate) unsealed: Trickle,
-    /// The most memory of one answer.
-    pub answer_bytes_max: u64,
+    /// The one limit on the writes of this member's clients that are on their way to the log.
+    pub(crate) writes: Throttle,
+    /// Whether every member builds the large answers for its own clients. For release 0.2.0, the leader must do that.
+    pub(crate) all_build_answers: AtomicBool,
+    /// How long a request waits for a share.
+    pub patience: Duration,
+    answer_bytes_max: Option<u64>,
     /// The time that long steps have taken since the last pause.
     stepped: tokio::sync::Mutex<Duration>,
 }
 
 impl Budgets {
-    /// `patience` is how long a request waits for a share.
-    pub fn new(answer_bytes_max: u64, patience: Duration) -> Self {
-        let single = |uncounted, bytes| Budget::new(patience, uncounted, &[(u64::MAX, bytes)]);
-        let by_size = |large_bytes| {
-            let classes = [
-                (SMALL_SHARE_BYTES / 4, SMALL_SHARES_BYTES),
-                (SMALL_SHARE_BYTES, SMALL_SHARES_BYTES),
-                (ANSWER_BYTES_AHEAD, MEDIUM_SHARES_BYTES),
-                (u64::MAX, large_bytes),
-            ];
-            Budget::new(patience, UNCOUNTED_BYTES, &classes)
-        };
+    /// Without `answer_bytes_max`, the memory limit decides.
+    pub fn new(memory: Memory, answer_bytes_max: Option<u64>, patience: Duration) -> Self {
+        let budget =
+            |of, uncounted, classes| Budget::new(&memory, of, patience, uncounted, classes);
         Self {
-            waiting: single(UNCOUNTED_BYTES, WAITING_BYTES),
-            received: by_size(RECEIVED_BYTES),
-            decoded: by_size(DECODED_BYTES),
-            answers: by_size(answer_bytes_max.saturating_mul(2)),
-            applying: Budget { step: Step::Turn, ..single(BRIEF_WORK, TXN_WORK_MAX) },
-            committed: single(UNCOUNTED_BYTES, answer_bytes_max.saturating_mul(2)),
-            events: single(WATCH_STREAM_BYTES_MIN as u64, WATCH_BYTES_MAX as u64),
-            unsealed: Trickle::new(),
+            waiting: budget(Use::Waiting, 0, SINGLE),
+            received: budget(Use::Received, UNCOUNTED_BYTES, BY_SIZE),
+            decoded: budget(Use::Decoded, UNCOUNTED_BYTES, BY_SIZE),
+            answers: budget(Use::Answers, UNCOUNTED_BYTES, BY_SIZE),
+            committed: budget(Use::Committed, UNCOUNTED_BYTES, SINGLE),
+            events: budget(Use::Events, WATCH_STREAM_BYTES_MIN as u64, SINGLE),
+            writes: Throttle::new(WINDOW_MIN),
+            all_build_answers: AtomicBool::new(false),
+            memory,
+            patience,
             answer_bytes_max,
             stepped: tokio::sync::Mutex::default(),
         }
@@ -84,41 +86,48 @@ impl Budgets {
 
     #[cfg(test)]
     pub(crate) fn for_tests() -> Arc<Self> {
-        Arc::new(Self::new(128 << 20, Duration::ZERO))
+        Arc::new(Self::new(Memory::ample(), None, Duration::ZERO))
     }
 
-    /// Takes the share for receiving a message. `buffered` is what its connection holds of it while it waits.
-    pub async fn receive(
-        &self,
-        flow: Flow,
-        bytes: u64,
-        buffered: u64,
-    ) -> Result<Share, Unavailable> {
-        self.admit(&self.received, flow, bytes, buffered).await
+    /// The most memory for one answer that cannot be sent in pieces.
+    pub fn answer_bytes_max(&self) -> u64 {
+        self.answer_bytes_max.unwrap_or_else(|| self.memory.whole_answer_bytes())
+    }
+
+    /// The bytes that a new connection may send for each call ahead of their share, so that a thousand calls can wait.
+    pub fn window_bytes(&self) -> u64 {
+        self.memory.bytes(Use::Waiting) / 1024
+    }
+
+    /// The same for a connection on a long line; `None` while any request waits for memory.
+    pub fn wide_window_bytes(&self) -> Option<u64> {
+        let is_idle = self.waiting.pools.iter().all(|pool| pool.free.used() == 0);
+        is_idle.then(|| self.memory.bytes(Use::Waiting) / 4)
+    }
+
+    /// Takes the share for receiving a message.
+    pub async fn receive(&self, arrival: Arrival, bytes: u64) -> Result<Share, Unavailable> {
+        self.admit(&self.received, arrival, bytes).await
     }
 
     /// The same for decoding and serving a request.
-    pub async fn decode(
-        &self,
-        flow: Flow,
-        bytes: u64,
-        buffered: u64,
-    ) -> Result<Share, Unavailable> {
-        self.admit(&self.decoded, flow, bytes, buffered).await
+    pub async fn decode(&self, arrival: Arrival, bytes: u64) -> Result<Share, Unavailable> {
+        self.admit(&self.decoded, arrival, bytes).await
     }
 
     async fn admit(
         &self,
         budget: &Budget,
-        flow: Flow,
+        arrival: Arrival,
         bytes: u64,
-        buffered: u64,
     ) -> Result<Share, Unavailable> {
+        let Arrival { flow, buffered, deadline } = arrival;
         if let Some(share) = budget.try_take_in(Some(flow), bytes) {
             return Ok(share);
         }
-        let _waiting = self.waiting.try_take(buffered).ok_or(Unavailable::TooManyRequests)?;
-        Box::pin(budget.wait(flow, bytes)).await
+        let waiting = self.waiting.try_take(CALL_BYTES + buffered);
+        let _waiting = waiting.ok_or(Unavailable::TooManyRequests)?;
+        Box::pin(budget.wait(flow, bytes, deadline)).await
     }
 
     /// Runs a step that keeps this thread busy for milliseconds, such as unpacking a large message. Such steps take
@@ -139,6 +148,17 @@ impl Budgets {
     }
 }
 
+/// A request that has no share yet.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// Whose it is.
+    pub flow: Flow,
+    /// The bytes that its connection may hold of it while it waits.
+    pub buffered: u64,
+    /// When it is refused.
+    pub deadline: Instant,
+}
+
 /// Bytes that requests share. Each class of sizes has a pool of its own, so small requests never wait for large ones.
 #[derive(Clone, Debug)]
 pub struct Budget {
@@ -147,14 +167,16 @@ pub struct Budget {
     uncounted_bytes: u64,
     /// By the size of their shares; the last one takes every size.
     pools: Arc<[Arc<Pool>]>,
-    /// The step of a request that waits for a share.
-    step: Step,
+    memory: Memory,
+    of: Use,
 }
 
 #[derive(Debug)]
 struct Pool {
     share_bytes_max: u64,
-    bytes: u64,
+    eighths: u64,
+    /// Follows the memory limit whenever the pool is used.
+    bytes: AtomicU64,
     free: Semaphore,
     waits: Mutex<Waits>,
 }
@@ -177,13 +199,18 @@ struct Wait {
 }
 
 impl Budget {
-    /// `classes` has the largest share and the bytes of each pool.
-    pub(crate) fn new(patience: Duration, uncounted_bytes: u64, classes: &[(u64, u64)]) -> Self {
-        let pools = classes.iter().map(|&(share_bytes_max, bytes)| {
-            let free = Semaphore::new(bytes);
-            Arc::new(Pool { share_bytes_max, bytes, free, waits: Mutex::default() })
+    fn new(
+        memory: &Memory,
+        of: Use,
+        patience: Duration,
+        uncounted_bytes: u64,
+        classes: Classes,
+    ) -> Self {
+        let pools = classes.iter().map(|&(share_bytes_max, eighths)| {
+            let (bytes, free) = (AtomicU64::new(0), Semaphore::new(Capacity::of(0)));
+            Arc::new(Pool { share_bytes_max, eighths, bytes, free, waits: Mutex::default() })
         });
-        Self { patience, uncounted_bytes, pools: pools.collect(), step: Step::Memory }
+        Self { patience, uncounted_bytes, pools: pools.collect(), memory: memory.clone(), of }
     }
 
     /// A share, if it is free now and no request waits for one. Otherwise it ends the connections of stalled clients.
@@ -192,12 +219,12 @@ impl Budget {
     }
 
     fn try_take_in(&self, flow: Option<Flow>, bytes: u64) -> Option<Share> {
-        let Some((pool, bytes)) = self.pool(bytes) else { return Some(Share::default()) };
+        let Some((pool, _)) = self.pool(bytes) else { return Some(Share::default()) };
         let permit = pool.free.try_acquire(flow, bytes);
         if permit.is_none() {
             pool.end_stalled();
         }
-        Some(Share::of(pool, permit?))
+        Some(Share::of(pool, permit?, bytes))
     }
 
     /// Waits for a share. Meanwhile it ends the connections of clients that keep theirs by stalling.
@@ -206,18 +233,27 @@ impl Budget {
             return Ok(share);
         }
         // Boxed, so that the future of each request stays small.
-        Box::pin(self.wait(flow, bytes)).await
+        Box::pin(self.wait(flow, bytes, Instant::now() + self.patience)).await
     }
 
-    async fn wait(&self, flow: Flow, bytes: u64) -> Result<Share, Unavailable> {
-        let Some((pool, bytes)) = self.pool(bytes) else { return Ok(Share::default()) };
-        let _step = tally::during(self.step);
-        let deadline = Instant::now() + self.patience;
-        let mut permit = std::pin::pin!(pool.free.acquire(Demand { flow, cost: bytes }, bytes));
+    /// The same, however long that takes.
+    pub(crate) async fn take_whenever(&self, flow: Flow, bytes: u64) -> Share {
+        loop {
+            if let Ok(share) = self.take(flow, bytes).await {
+                return share;
+            }
+        }
+    }
+
+    async fn wait(&self, flow: Flow, bytes: u64, deadline: Instant) -> Result<Share, Unavailable> {
+        let Some((pool, _)) = self.pool(bytes) else { return Ok(Share::default()) };
+        let _step = tally::during(Step::Memory);
+        let mut permit = std::pin::pin!(pool.free.acquire(Demand { flow, cost: bytes }));
         while Instant::now() < deadline {
             pool.end_stalled();
-            if let Ok(permit) = timeout(LOOK, permit.as_mut()).await {
-                return Ok(Share::of(pool, permit));
+            let look = deadline.min(Instant::now() + LOOK);
+            if let Ok(permit) = timeout_at(look, permit.as_mut()).await {
+                return Ok(Share::of(pool, permit, bytes));
             }
         }
         Err(Unavailable::TooManyRequests)
@@ -225,26 +261,26 @@ impl Budget {
 
     /// The largest share that is free now.
     pub(crate) fn free_bytes(&self) -> u64 {
-        let Some(pool) = self.pools.last() else { return self.uncounted_bytes };
-        let free = pool.free.free();
-        if free < pool.bytes / 2 {
-            pool.end_stalled();
-        }
-        free.max(self.uncounted_bytes)
+        self.pool(u64::MAX).map_or(0, |(pool, _)| pool.free.free()).max(self.uncounted_bytes)
     }
 
     /// Whether a share of this size would have to wait.
     pub(crate) fn lacks(&self, bytes: u64) -> bool {
-        self.pool(bytes).is_some_and(|(pool, bytes)| pool.free.free() < bytes)
+        self.pool(bytes).is_some_and(|(pool, whole)| pool.free.free() < bytes.min(whole))
     }
 
-    /// The pool and the bytes of a share that is counted. A request that is larger than its pool runs alone.
+    /// The pool of a share that is counted, and its size. A request that is larger than its pool runs alone.
     fn pool(&self, bytes: u64) -> Option<(&Arc<Pool>, u64)> {
         if bytes <= self.uncounted_bytes {
             return None;
         }
         let pool = self.pools.iter().find(|pool| bytes <= pool.share_bytes_max)?;
-        Some((pool, bytes.min(pool.bytes)))
+        let whole = self.memory.bytes(self.of) / 8 * pool.eighths;
+        if pool.bytes.load(Ordering::Acquire) != whole {
+            pool.free.resize(Capacity::of(whole));
+            pool.bytes.store(whole, Ordering::Release);
+        }
+        Some((pool, whole))
     }
 }
 
@@ -281,28 +317,31 @@ pub struct Share(Option<Taken>);
 struct Taken {
     pool: Arc<Pool>,
     permit: Permit,
+    /// More than the permit if the share is larger than its pool.
+    bytes: u64,
     wait: Option<u64>,
 }
 
 impl Share {
-    fn of(pool: &Arc<Pool>, permit: Permit) -> Self {
-        Self(Some(Taken { pool: Arc::clone(pool), permit, wait: None }))
+    fn of(pool: &Arc<Pool>, permit: Permit, bytes: u64) -> Self {
+        Self(Some(Taken { pool: Arc::clone(pool), permit, bytes, wait: None }))
     }
 
-    /// The bytes that are counted.
+    /// The bytes that it covers.
     pub fn bytes(&self) -> u64 {
-        self.0.as_ref().map_or(0, |taken| taken.permit.amount())
+        self.0.as_ref().map_or(0, |taken| taken.bytes)
     }
 
     /// A share of no bytes, which can wait for another client that keeps this one; `None` if this one is not counted.
     pub(crate) fn another_holder(&self) -> Option<Self> {
-        self.0.as_ref().map(|taken| Self::of(&taken.pool, taken.permit.empty()))
+        self.0.as_ref().map(|taken| Self::of(&taken.pool, taken.permit.empty(), 0))
     }
 
     /// Gives back all but this many bytes.
     pub fn shrink(&mut self, bytes: u64) {
-        if let Some(Taken { permit, .. }) = &mut self.0 {
-            permit.shrink(bytes);
+        if let Some(taken) = &mut self.0 {
+            taken.permit.shrink(bytes);
+            taken.bytes = taken.bytes.min(bytes);
         }
     }
 
@@ -360,7 +399,9 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(7);
 
     fn budget() -> Budget {
-        Budget::new(PATIENCE, 1 << 10, &[(4 << 10, 8 << 10), (u64::MAX, 64 << 10)])
+        // Pools of 8 and 64 KiB.
+        let memory = Memory::new(2 << 20);
+        Budget::new(&memory, Use::Received, PATIENCE, 1 << 10, &[(4 << 10, 1), (u64::MAX, 8)])
     }
 
     #[tokio::test(start_paused = true)]
@@ -369,7 +410,7 @@ mod tests {
         let whole = budget.take(Flow::OWN, 1 << 30).await.unwrap();
         assert_eq!(
             (whole.bytes(), budget.take(Flow::OWN, 4 << 10).await.unwrap().bytes()),
-            (64 << 10, 4 << 10)
+            (1 << 30, 4 << 10)
         );
         let begun = Instant::now();
         assert_eq!(
@@ -381,6 +422,16 @@ mod tests {
         assert!((&mut waiting).now_or_never().is_none());
         drop(whole);
         assert_eq!(waiting.await.unwrap().bytes(), 5 << 10);
+    }
+
+    #[test]
+    fn a_budget_follows_the_memory_limit() {
+        let budget = budget();
+        let _half = budget.try_take(32 << 10).unwrap();
+        budget.memory.set(1 << 20);
+        assert!(budget.try_take(5 << 10).is_none());
+        budget.memory.set(4 << 20);
+        assert!(budget.try_take(96 << 10).is_some());
     }
 
     #[tokio::test]

@@ -83,6 +83,9 @@ pub struct Caller {
     pub trace: Option<Trace>,
     /// When the client stops waiting.
     pub deadline: Option<Instant>,
+    /// The one deadline of a write: the request timeout from the door, without the time that the client took to send.
+    /// `None` for a call that may last, in which each write has its own.
+    pub due: Option<Instant>,
     /// Whether the door would have let the call into a learner.
     pub(crate) may_be_at_learner: bool,
 }
@@ -97,6 +100,7 @@ impl Caller {
         request_id: None,
         trace: None,
         deadline: None,
+        due: None,
         may_be_at_learner: false,
     };
 

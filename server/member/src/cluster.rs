@@ -7,6 +7,7 @@ use kvd_core::view::View;
 use kvd_proto::peer::Report;
 
 use crate::apply::Published;
+use crate::budget::Budgets;
 use crate::handover::Handovers;
 use crate::peer::identity::PROTOCOL;
 use crate::peer::pool::Peers;
@@ -23,6 +24,7 @@ pub(crate) struct Cluster {
     pub(crate) handovers: Arc<Handovers>,
     pub(crate) unlogged: Arc<Unlogged>,
     pub(crate) space: Arc<Space>,
+    pub(crate) budgets: Arc<Budgets>,
 }
 
 impl Cluster {
@@ -59,7 +61,11 @@ impl Cluster {
 
     /// This member's report for the others.
     pub(crate) fn report(&self) -> Report {
-        Report { room: Some(self.space.report()), ..self.unlogged.tell(self.handovers.report()) }
+        Report {
+            room: Some(self.space.report()),
+            writers: Some(self.budgets.writes.report()),
+            ..self.unlogged.tell(self.handovers.report())
+        }
     }
 
     /// Takes the news in another member's report.

@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::fatal::FatalSignal;
+use crate::memory::Memory;
 use crate::peer::dialer::Dialer;
 use crate::stores::Stores;
 use crate::threads::Threads;
@@ -58,8 +59,8 @@ pub struct MemberConfig {
 pub struct NodeLimits {
     /// Bytes of one encoded proposal.
     pub request_bytes_max: usize,
-    /// Bytes of memory for one answer that is not sent in pieces.
-    pub answer_bytes_max: u64,
+    /// Bytes of memory for one answer that cannot be sent in pieces; `None` for a part of the memory limit.
+    pub answer_bytes_max: Option<u64>,
     /// The most comparisons or operations in one branch of a transaction; nested transactions use up the limit of their
     /// parent.
     pub txn_ops_max: usize,
@@ -119,6 +120,8 @@ pub struct World {
     pub markers: MarkerFiles,
     /// The checkpoint stores.
     pub stores: Arc<dyn Stores>,
+    /// The memory limit. Something else follows its changes.
+    pub memory: Memory,
     /// The free space of its devices. Something else measures it regularly.
     pub volume: Arc<SpaceWatch>,
     /// Changes with the level of that space.

@@ -59,7 +59,7 @@ impl Damage {
         timeout_at(deadline, self.next_round()).await.map_err(|_elapsed| Unavailable::Damaged)
     }
 
-    /// Returns once somebody has asked for a round.
+    /// Returns once a reader or a task has requested a round.
     pub(crate) async fn noted(&self) {
         self.0.noted.notified().await;
     }

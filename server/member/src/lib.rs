@@ -37,6 +37,7 @@ pub mod inquiry;
 pub mod leases;
 pub mod lifecycle;
 pub mod limits;
+pub mod memory;
 mod migration;
 pub mod node;
 pub mod peer;

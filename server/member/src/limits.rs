@@ -1,5 +1,5 @@
 //! Limits of the member: queues, entries, checkpoints, leases, watches. Each states its unit and what happens beyond it.
-//! `timing.rs` has the time limits between members.
+//! `timing.rs` has the time limits between members, and `memory.rs` the limits that follow from the memory.
 
 use std::time::Duration;
 
@@ -55,8 +55,8 @@ pub const APPLY_SLICE_ENTRIES: usize = 64;
 pub(crate) const APPLY_AT_ONCE_ENTRIES_MAX: usize = 32;
 
 /// Bytes of changes in no durable checkpoint, in quarters of the bytes of one checkpoint, from which this member's clients
-/// write only a trickle, until the checkpoint in flight is durable.
-pub(crate) const UNSEALED_TRICKLE: u64 = 8;
+/// get only a narrow window, until the checkpoint in flight is durable.
+pub(crate) const UNSEALED_NARROW: u64 = 8;
 
 /// The same at which applying waits for that checkpoint, so that a disk that is slower than the clients of other members
 /// does not fill the memory. Then all clients of this member wait.
@@ -66,7 +66,7 @@ pub(crate) const UNSEALED_MAX: u64 = 24;
 pub(crate) const UNSEALED_WITHIN_BATCH_MAX: u64 = 32;
 
 /// The same from which the checkpoint in flight makes no more pauses. Its pauses keep writes quick, but beyond
-/// [`UNSEALED_TRICKLE`] they would hold them up.
+/// [`UNSEALED_NARROW`] they would hold them up.
 pub(crate) const UNSEALED_URGENT: u64 = 5;
 
 /// Bytes that a lone entry takes in the log: one sector.
@@ -78,41 +78,26 @@ pub(crate) const MARK_BYTES: u64 = 256;
 /// A changed state is checkpointed at least this often, so that a start has little to replay.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Entries that the log accepted and that are not applied yet. Above this limit the proposer gets "too many requests".
-/// etcd's `maxGapBetweenApplyAndCommitIndex`.
-pub const APPLY_GAP_MAX: u64 = 5000;
-
-/// Bytes of proposals in flight on one member. More wait for their turn: a few thousand of the largest writes would
-/// take gigabytes of memory.
-pub const PROPOSAL_BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
-
 /// The number of leaders that a member remembers.
 pub const LEADERS_REMEMBERED: usize = 64;
 
 // Fair queueing and accounting use the same measure.
 pub(crate) use kvd_telemetry::ledger::{CALL_COST, KEY_COST};
 
-/// The cost of the writes that may be in flight whatever their latency. With less, their batches would be too small.
-pub(crate) const WRITE_WINDOW_MIN: u64 = 64 * CALL_COST;
+/// The cost of all members' writes that may be in flight whatever their latency, and of a member's reads that wait for a read index.
+/// With less, their batches would be too small.
+pub(crate) const WINDOW_MIN: u64 = 64 * CALL_COST;
 
-/// The same for the reads that wait for a read index.
-pub(crate) const READ_WINDOW_MIN: u64 = 128 * CALL_COST;
+/// The cost of the writes in flight while a checkpoint is overdue. The applier could wait for the checkpoint instead, but
+/// then a modest client would wait as long as the greedy one.
+pub(crate) const NARROW_WINDOW: u64 = 8 * CALL_COST;
 
 /// How long requests may queue behind a throttle. Further ones wait in front of it, in a fair order.
 pub(crate) const FAIR_SLACK: Duration = Duration::from_millis(50);
 
-/// The same while a client is there that asks for much less than the others. It is not the rule, because smaller batches
-/// cost throughput.
-pub(crate) const FAIR_SLACK_FOR_MODEST: Duration = Duration::from_millis(3);
-
-/// The cost of the writes that pass in each [`TRICKLE_STEP`] while a checkpoint is overdue, or one larger write.
-pub(crate) const TRICKLE_COST: u64 = 8 << 10;
-
-/// See [`TRICKLE_COST`].
-pub(crate) const TRICKLE_STEP: Duration = Duration::from_millis(1);
-
-/// The highest cost of a write that trickles. Larger ones wait for the checkpoint.
-pub(crate) const TRICKLE_COST_MAX: u64 = 32 << 10;
+/// The same while a client asks for much less than the others. It is not the rule, because smaller batches cost
+/// throughput. A batch of expired leases may delay a write by as much.
+pub(crate) const FAIR_SLACK_FOR_LIGHT: Duration = Duration::from_millis(4);
 
 /// Percentage of the quota above which the log warns once; a metric stays set as long as it lasts.
 pub(crate) const QUOTA_WARNING_PERCENT: u64 = 80;
@@ -212,13 +197,8 @@ pub(crate) const LEASE_RENEWALS_WAITING_MAX: usize = 65_536;
 /// Expired leases in the first and smallest batch. Further ones wait for the next batch.
 pub(crate) const LEASE_BATCH_MIN: usize = 4;
 
-/// Expired leases in the largest batch. It stays below [`APPLY_GAP_MAX`], beyond which clients' writes are refused.
+/// Expired leases in the largest batch.
 pub(crate) const LEASE_BATCH_MAX: usize = 2048;
-const _: () = assert!(2 * LEASE_BATCH_MAX as u64 <= APPLY_GAP_MAX, "room for clients' writes");
-
-/// How much longer than a single write a batch of expired leases may take, or as long again if a write takes longer than
-/// this. A client's write waits for at most one batch. Beyond it, the next batch is smaller.
-pub(crate) const LEASE_BATCH_DELAY: Duration = Duration::from_millis(3);
 
 /// Bytes that the keys of expired leases in flight take in memory: some thousand keys. Further leases wait, but a single
 /// lease ends whatever its size.
@@ -268,21 +248,8 @@ pub(crate) const UNCOUNTED_BYTES: u64 = 4 << 10;
 /// share is medium, and beyond that large.
 pub(crate) const SMALL_SHARE_BYTES: u64 = 64 << 10;
 
-/// Bytes of each pool of small shares. Further requests wait, and after the request timeout they
-/// get `etcdserver: too many requests`; the same holds for the next three limits.
-pub(crate) const SMALL_SHARES_BYTES: u64 = 16 << 20;
-
-/// Bytes of all medium shares.
-pub(crate) const MEDIUM_SHARES_BYTES: u64 = 32 << 20;
-
-/// Bytes of all large messages that are being received.
-pub(crate) const RECEIVED_BYTES: u64 = 32 << 20;
-
-/// Bytes of all large requests that are being served.
-pub(crate) const DECODED_BYTES: u64 = 96 << 20;
-
-/// Bytes that connections buffer for all requests that wait: a thousand large ones. Further ones are refused at once.
-pub(crate) const WAITING_BYTES: u64 = 128 << 20;
+/// Bytes that a call takes besides its message.
+pub const CALL_BYTES: u64 = 8 << 10;
 
 /// Time after which a client that neither sends its request nor takes its answer loses its connection, if other requests
 /// wait for that memory.
@@ -294,16 +261,9 @@ pub(crate) const STALL_BYTES_PER_SECOND: u64 = 32 << 10;
 /// The work up to which a request is brief: it runs without waiting for long ones.
 pub(crate) const BRIEF_WORK: u64 = 256 << 10;
 
-/// The work of one byte of a proposal, which is written to the log and to a checkpoint. So about 16 MiB of large writes
-/// are in flight, and a small one does not wait long behind them.
-pub(crate) const PROPOSAL_BYTE_WORK: u64 = 4;
-
-/// Bytes of memory up to which an answer is built before it has its share of the budget.
+/// Bytes of memory up to which an answer is built before it has its share of the budget, and up to which the applier builds
+/// one.
 pub(crate) const BRIEF_ANSWER_BYTES: u64 = 4 << 20;
-
-/// Keys that a follower visits for a spare answer, which it needs only if its leader fails. The answer's bytes are limited
-/// by [`BRIEF_ANSWER_BYTES`]. Beyond either, the client would learn only that its write was applied.
-pub(crate) const SPARE_ANSWER_KEYS: u64 = 1024;
 
 /// Lists of all leases that are built at a time. Further ones wait.
 pub(crate) const LEASE_LISTS_MAX: usize = 2;
@@ -315,26 +275,15 @@ pub(crate) const ROLELESS_WRITES_AT_ONCE: u32 = 100;
 /// Time after which they may make one more.
 pub(crate) const ROLELESS_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Bytes of applied events that wait for the hub; beyond that, watchers read from history.
-pub(crate) const FEED_BYTES_MAX: usize = 16 << 20;
-
 /// Bytes of responses that wait in one watch stream; beyond that, its watchers read from history later, at the pace of
 /// their client.
 pub(crate) const WATCH_STREAM_BYTES_MAX: usize = 1 << 20;
-
-/// Bytes of responses that wait in all watch streams together; beyond that, each stream is held to its minimum.
-/// Also the budget for events that are larger than that minimum, where shared events count once; beyond it, their
-/// watchers wait.
-pub(crate) const WATCH_BYTES_MAX: usize = 256 << 20;
 
 /// Bytes that may wait in a watch stream however much waits in the others.
 pub(crate) const WATCH_STREAM_BYTES_MIN: usize = 16 << 10;
 
 /// Answers to a watch stream's requests that may wait for its client; beyond that, the next request waits too.
 pub(crate) const WATCH_ANSWERS_MAX: usize = 128;
-
-/// The most watchers on one stream.
-pub(crate) const WATCHERS_PER_STREAM_MAX: usize = 100_000;
 
 /// Watchers that one scan of history serves, so that history is not read once per watcher.
 pub(crate) const CATCH_UP_WATCHERS: usize = 512;
@@ -347,6 +296,9 @@ pub(crate) const CATCH_UP_CHANGES: usize = 8192;
 
 /// Bytes of events that one scan of history gathers, unless one revision has more.
 pub(crate) const CATCH_UP_BYTES: usize = 1 << 20;
+
+/// Bytes of memory for the events of one revision. Those of a larger one are read while they are sent.
+pub(crate) const REVISION_BYTES_MAX: usize = 4 * CATCH_UP_BYTES;
 
 /// Bytes of events that one watcher is offered at once, unless one revision has more: they fit beside what may still
 /// wait when its stream reports room.

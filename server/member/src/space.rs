@@ -5,7 +5,6 @@ mod fit;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_proto::peer::{self, Report};
@@ -43,6 +42,15 @@ pub(crate) struct StoreUse {
     pub(crate) freed: Option<Revision>,
 }
 
+/// The bytes that a write takes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Takes {
+    /// In the log and in the store.
+    Data(u64),
+    /// Only in the log.
+    Entry(u64),
+}
+
 /// Counts a write as long as the log may lack it.
 pub(crate) struct Admitted<'a>(&'a AtomicU64, u64);
 
@@ -75,16 +83,19 @@ impl Space {
         }
     }
 
-    /// Admits a write of so many bytes; `None` if there is no room. Waits up to the limit while room is about to appear.
-    pub(crate) async fn admit(&self, bytes: u64, limit: Duration) -> Option<Admitted<'_>> {
-        let mut deadline = None;
+    /// Admits a write; `None` if there is no room. Waits until the deadline while room is about to appear.
+    pub(crate) async fn admit(&self, takes: Takes, deadline: Instant) -> Option<Admitted<'_>> {
         loop {
-            match self.fit(bytes) {
+            let (bytes, fit) = match takes {
+                Takes::Data(bytes) => (bytes, self.fit(bytes)),
+                Takes::Entry(bytes) => (bytes, self.fit_in_log(bytes)),
+            };
+            match fit {
                 Fit::Yes(_) => {
                     self.admitted.fetch_add(bytes, Ordering::Relaxed);
                     return Some(Admitted(&self.admitted, bytes));
                 }
-                Fit::Soon if Instant::now() < *deadline.get_or_insert(Instant::now() + limit) => {
+                Fit::Soon if Instant::now() < deadline => {
                     Box::pin(sleep(self.peers.unknown_distance().retry())).await;
                 }
                 Fit::Soon | Fit::No => return None,
@@ -92,21 +103,13 @@ impl Space {
         }
     }
 
-    /// Admits the entry of a write that adds no data. Waits up to the limit while the log has too much else for this volume.
-    pub(crate) async fn pace(&self, bytes: u64, limit: Duration) -> Option<Admitted<'_>> {
-        let deadline = Instant::now() + limit;
-        loop {
-            let Measured { room, stored } = self.volume.measured();
-            let before = self.log.bytes_after(stored) + self.admitted.load(Ordering::Relaxed);
-            let slack = room.plan.slack_bytes();
-            if before <= slack || owed(before + bytes, slack) <= room.entry_bytes() {
-                self.admitted.fetch_add(bytes, Ordering::Relaxed);
-                return Some(Admitted(&self.admitted, bytes));
-            } else if Instant::now() >= deadline {
-                return None;
-            }
-            sleep(self.peers.unknown_distance().retry()).await;
-        }
+    /// A checkpoint frees the log, so an entry that adds no data only has to wait.
+    fn fit_in_log(&self, bytes: u64) -> Fit {
+        let Measured { room, stored } = self.volume.measured();
+        let before = self.log.bytes_after(stored) + self.admitted.load(Ordering::Relaxed);
+        let slack = room.plan.slack_bytes();
+        let fits = before <= slack || owed(before + bytes, slack) <= room.entry_bytes();
+        if fits { Fit::Yes(0) } else { Fit::Soon }
     }
 
     /// Bytes of tombstones for which no quorum has room.

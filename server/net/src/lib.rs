@@ -10,4 +10,4 @@ pub mod request;
 pub mod shutdown;
 pub mod transport;
 
-pub use self::client::{Client, Connection};
+pub use self::client::{Client, Connection, Window};

@@ -10,6 +10,7 @@ use axum::response::Response;
 use futures_util::FutureExt as _;
 use http::{HeaderMap, StatusCode, header};
 use kvd_core::auth::Need;
+use kvd_member::memory::Use;
 use kvd_member::node::Node;
 use kvd_member::request::Needs;
 use kvd_member::{Caller, User, audit};
@@ -51,7 +52,8 @@ impl Interceptor {
         credentials: Arc<Credentials>,
     ) -> Self {
         let methods = METHODS.iter().map(|method| metrics.method(&method.id)).collect();
-        Self { node, metrics, credentials, methods, retained: Retained::of_process() }
+        let retained = Retained::of_process(node.budgets().memory.clone());
+        Self { node, metrics, credentials, methods, retained }
     }
 
     /// Handles one call. `service` gets it, unless it is refused.
@@ -87,6 +89,7 @@ impl Interceptor {
             metrics,
             span,
             claim: None,
+            in_progress: None,
             code: Code::Cancelled,
             bill: Bill::new(begun, client.clone()),
         };
@@ -129,6 +132,7 @@ impl Interceptor {
         {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         }
+        let due = Instant::now() + self.node.budgets().patience;
         let admission = tally::during(Step::Admission);
         let entered = self.node.door().enter(needs(method, headers), method.id.name, client).await;
         drop(admission);
@@ -136,6 +140,7 @@ impl Interceptor {
             entered.map_err(|error| status::not_admitted(error, method.needs_health()))?;
         caller.trace = span.map(Span::trace);
         caller.deadline = deadline::of(headers);
+        caller.due = Some(due).filter(|_| method.id.service == methods::KV && method.is_unary());
         if method.right != Right::Nothing && !method.has_many_requests() {
             let _step = tally::during(Step::Login);
             let user = caller::identify(&self.credentials, &caller, headers).await;
@@ -166,6 +171,11 @@ impl Interceptor {
         let method = observation.method;
         let (head, body) = request.into_parts();
         let claim = method.is_lasting().then(|| self.claim(&caller, &head.headers)).transpose()?;
+        if claim.is_none() {
+            let always_bytes = self.node.budgets().memory.size(Use::Waiting);
+            observation.in_progress =
+                Some(self.retained.begin(caller.client.as_deref(), always_bytes)?);
+        }
         let limits = self.node.limits();
         let intake = Intake {
             budgets: Arc::clone(self.node.budgets()),

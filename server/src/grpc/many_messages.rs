@@ -25,23 +25,29 @@ use super::messages::{PREFIX_BYTES, prefix, trailers};
 /// Responses that are ready are sent together up to this size, unless one is larger.
 const BYTES_TOGETHER: usize = 32 << 10;
 
-/// An event of at least this size is sent without copying it.
-const SHARED_BYTES_MIN: usize = 8 << 10;
-
 /// One message to the client.
 #[derive(Debug)]
 pub(crate) struct Outgoing<M> {
-    /// The response without its events.
-    pub(crate) head: M,
+    /// The response without its events; `None` for further events of the last response.
+    pub(crate) head: Option<M>,
     /// The batch of events, and which of them the message contains.
     pub(crate) events: Option<(Arc<Batch>, Range<usize>)>,
+    /// The bytes of the events that follow without a head.
+    pub(crate) later_bytes: u64,
+}
+
+impl<M> Outgoing<M> {
+    /// A whole response.
+    pub(crate) fn new(head: M, events: Option<(Arc<Batch>, Range<usize>)>) -> Self {
+        Self { head: Some(head), events, later_bytes: 0 }
+    }
 }
 
 /// A response of messages without events. It ends with the first error.
 pub(crate) fn respond<M: Message + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response {
-    let responses = messages.map_ok(|head| Outgoing { head, events: None }).boxed();
+    let responses = messages.map_ok(|head| Outgoing::new(head, None)).boxed();
     call::respond(HeaderMap::new(), Body::new(ManyMessages::new(responses)))
 }
 
@@ -61,7 +67,7 @@ impl<M: Message, S: Stream<Item = Result<Outgoing<M>, Status>> + Unpin> ManyMess
 
     /// Encodes the responses that are ready, until there are enough bytes to send.
     fn encode_next(&mut self, context: &mut Context<'_>) {
-        while self.frames.copy_events() && !self.ended {
+        while self.frames.bytes < BYTES_TOGETHER && !self.ended {
             let status = match self.responses.poll_next_unpin(context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(Ok(response))) => {
@@ -103,7 +109,7 @@ impl<M: Message, S: Stream<Item = Result<Outgoing<M>, Status>> + Unpin> http_bod
     }
 }
 
-/// Encoded responses. Small events are copied together; all streams share the bytes of a large one.
+/// Encoded responses. Small batches are copied together; all streams share the bytes of a large one.
 #[derive(Default)]
 struct Frames {
     ready: VecDeque<Bytes>,
@@ -111,41 +117,30 @@ struct Frames {
     open: Vec<u8>,
     /// Bytes of both.
     bytes: usize,
-    /// The events of the last response that are in neither. One revision can have all keys of the store.
-    rest: Option<(Arc<Batch>, Range<usize>)>,
 }
 
 impl Frames {
     fn put(&mut self, response: &Outgoing<impl Message>) {
-        let events = response.events.as_ref();
-        let events = events.map_or(&[][..], |(batch, part)| &batch.events[part.clone()]);
-        let head_bytes = response.head.encoded_len();
-        let length = head_bytes + events.iter().map(Bytes::len).sum::<usize>();
-        self.open.reserve(PREFIX_BYTES + head_bytes);
-        self.open.extend_from_slice(&prefix(length as u64));
-        response.head.encode_raw(&mut self.open);
-        self.bytes += PREFIX_BYTES + head_bytes;
-        self.rest.clone_from(&response.events);
-    }
-
-    /// Goes on with the events of the last response. Returns whether there is room for another response.
-    fn copy_events(&mut self) -> bool {
-        while self.bytes < BYTES_TOGETHER {
-            let Some((batch, part)) = &mut self.rest else { return true };
-            let Some(event) = part.next().map(|at| &batch.events[at]) else {
-                self.rest = None;
-                return true;
-            };
-            self.bytes += event.len();
-            if event.len() < SHARED_BYTES_MIN {
-                self.open.extend_from_slice(event);
-            } else {
-                let event = holding(event.clone(), Arc::clone(batch));
-                self.close();
-                self.ready.push_back(event);
-            }
+        let length = |events: &[Bytes]| events.iter().map(Bytes::len).sum::<usize>();
+        let bytes =
+            response.events.as_ref().map_or(0, |(batch, part)| length(&batch.events[part.clone()]));
+        if let Some(head) = &response.head {
+            let head_bytes = head.encoded_len();
+            self.open.reserve(PREFIX_BYTES + head_bytes);
+            self.open
+                .extend_from_slice(&prefix((head_bytes + bytes) as u64 + response.later_bytes));
+            head.encode_raw(&mut self.open);
+            self.bytes += PREFIX_BYTES + head_bytes;
         }
-        false
+        let Some((batch, part)) = &response.events else { return };
+        self.bytes += bytes;
+        if let Some(joined) = &batch.joined {
+            let start = length(&batch.events[..part.start]);
+            self.close();
+            self.ready.push_back(holding(joined.slice(start..start + bytes), Arc::clone(batch)));
+        } else {
+            batch.events[part.clone()].iter().for_each(|event| self.open.extend_from_slice(event));
+        }
     }
 
     fn close(&mut self) {
@@ -180,16 +175,18 @@ mod tests {
             let response = pb::WatchResponse { events: vec![event], ..Default::default() };
             Bytes::from(response.encode_to_vec())
         };
-        let batch = Batch::new(vec![event(3), event(SHARED_BYTES_MIN), event(5)]);
+        let batch = Batch::new(vec![event(3), event(BYTES_TOGETHER), event(5)]);
         let head = pb::WatchResponse { watch_id: 4, ..Default::default() };
         let mut frames = Frames::default();
-        frames.put(&Outgoing { head: head.clone(), events: Some((Arc::clone(&batch), 0..3)) });
-        assert!(frames.copy_events());
-        frames.put(&Outgoing { head: head.clone(), events: None });
+        let later_bytes = batch.events[2].len() as u64;
+        let begun = Outgoing::new(head.clone(), Some((Arc::clone(&batch), 0..2)));
+        frames.put(&Outgoing { later_bytes, ..begun });
+        frames.put(&Outgoing { head: None, ..Outgoing::new((), Some((Arc::clone(&batch), 2..3))) });
+        frames.put(&Outgoing::new(head, None));
         frames.close();
         let sent: Vec<Bytes> = std::iter::from_fn(|| frames.next()).collect();
-        assert_eq!((sent.len(), frames.bytes), (3, 0));
-        assert_eq!(sent[1].as_ptr(), batch.events[1].as_ptr());
+        assert_eq!((sent.len(), frames.bytes), (4, 0));
+        assert_eq!(sent[1].as_ptr(), batch.events[0].as_ptr());
         let mut bytes = Bytes::from(sent.concat());
         for events in [3, 0] {
             let prefix = bytes.split_to(5);

@@ -7,7 +7,7 @@ use http::HeaderMap;
 use tonic::Status;
 
 /// Number of bytes in front of a message.
-pub(super) const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The bytes in front of a message of this length that is not compressed. The message must be smaller than 4 GiB.
 pub(crate) fn prefix(length: u64) -> [u8; PREFIX_BYTES] {

@@ -19,7 +19,7 @@ use tonic::Code;
 use super::account::Bill;
 use super::messages::{Messages, PREFIX_BYTES};
 use super::methods::{Method, WATCH};
-use super::retained::Claim;
+use super::retained::{Claim, InProgress};
 
 /// The metrics, the bill and the trace of a call. The call ends when this is dropped.
 pub(super) struct Observation {
@@ -35,6 +35,8 @@ pub(super) struct Observation {
     pub(super) span: Option<Span>,
     /// The memory of a lasting call; it is free again when the call ends.
     pub(super) claim: Option<Arc<Claim>>,
+    /// Counts any other call.
+    pub(super) in_progress: Option<InProgress>,
     /// `Cancelled` until the call has its status, because the caller may leave before that.
     pub(super) code: Code,
     /// What the call costs its client.

@@ -70,18 +70,11 @@ pub(crate) fn encode(message: &impl Message) -> Option<Bytes> {
     Some(bytes.into())
 }
 
-/// A message whose middle is `bytes` long and arrives in pieces. After an error, the stream ends without a status.
-pub(crate) fn in_pieces(
-    pieces: mpsc::Receiver<Result<Bytes, RequestError>>,
-    bytes: u64,
-    before: &impl Message,
-    behind: &impl Message,
-) -> Body {
-    let behind = behind.encode_to_vec();
-    let head = head(before, bytes + behind.len() as u64);
-    let head = stream::iter([Ok(Frame::data(Bytes::from(head)))]);
+/// A message of so many bytes, which arrives in pieces. After an error, the stream ends without a status.
+pub(crate) fn in_pieces(pieces: mpsc::Receiver<Result<Bytes, RequestError>>, bytes: u64) -> Body {
+    let head = stream::iter([Ok(Frame::data(Bytes::copy_from_slice(&prefix(bytes))))]);
     let middle = ReceiverStream::new(pieces).map(|piece| piece.map(Frame::data));
-    let end = stream::iter([Ok(Frame::data(Bytes::from(behind))), Ok(Frame::trailers(ok()))]);
+    let end = stream::iter([Ok(Frame::trailers(ok()))]);
     Body::new(StreamBody::new(head.chain(middle).chain(end)))
 }
 
@@ -150,13 +143,12 @@ mod tests {
                     RangeResponse { kvs: kvs.clone(), more: true, count: 9, ..before.clone() };
                 assert_eq!(RangeResponse::decode(bytes.slice(5..)).unwrap(), whole);
                 let (pieces, receiver) = mpsc::channel(2);
-                let middle = RangeResponse { kvs: kvs.clone(), ..Default::default() };
-                let middle = Bytes::from(middle.encode_to_vec());
+                let middle = Bytes::from(whole.encode_to_vec());
                 let cut = middle.len() / 3;
                 pieces.try_send(Ok(middle.slice(..cut))).unwrap();
                 pieces.try_send(Ok(middle.slice(cut..))).unwrap();
                 drop(pieces);
-                let body = in_pieces(receiver, middle.len() as u64, &before, &behind);
+                let body = in_pieces(receiver, middle.len() as u64);
                 assert_eq!(body.collect().await.unwrap().to_bytes(), bytes);
             }
         }
@@ -177,7 +169,6 @@ mod tests {
         pieces.try_send(Ok(Bytes::from_static(b"abc"))).unwrap();
         pieces.try_send(Err(RequestError::Unavailable(Unavailable::Stopped))).unwrap();
         drop(pieces);
-        let none = RangeResponse::default();
-        assert!(in_pieces(receiver, 9, &none, &none).collect().await.is_err());
+        assert!(in_pieces(receiver, 9).collect().await.is_err());
     }
 }

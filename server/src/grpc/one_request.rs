@@ -38,8 +38,9 @@ pub(crate) struct OneRequest<'a> {
 impl<'a> OneRequest<'a> {
     /// Reads the request of a call.
     pub(crate) async fn read(call: Call, budgets: &'a Budgets) -> Result<Self, Status> {
-        let Call { method, caller, head, requests, claim, account } = call;
-        let (message, share) = requests.only().await?;
+        let Call { method, mut caller, head, requests, claim, account } = call;
+        let (message, share, due) = requests.only().await?;
+        caller.due = caller.due.and(Some(due));
         Ok(Self { method, caller, head, message, claim, account, budgets, share })
     }
 

@@ -1,7 +1,9 @@
 //! Reads the messages of a call, within the member's budgets. A message that arrives in one piece is not copied.
 
 use std::io::Read as _;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use flate2::read::MultiGzDecoder;
@@ -10,18 +12,22 @@ use http_body::Body;
 use http_body_util::BodyExt as _;
 use kvd_core::outcome::Rejection;
 use kvd_member::Caller;
-use kvd_member::budget::{Budgets, Share};
+use kvd_member::budget::{Arrival, Budgets, Share};
 use kvd_member::fair::{Flow, Kind};
 use kvd_net::Client;
-use kvd_net::listen::limits::STREAM_WINDOW_BYTES;
+use kvd_net::listen::limits::STREAM_WINDOW_BYTES_MIN;
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::limits::{MESSAGE_COPIES, SMALL_MESSAGE_BYTES, TXN_PART_BYTES};
 use super::messages::{self, PREFIX_BYTES};
 use super::{status, txn_parts};
+
+/// The time after which a message that is larger than its window shows that the line is long.
+const LONG_LINE: Duration = Duration::from_millis(20);
 
 /// The limits of the messages of one method.
 #[derive(Clone, Debug)]
@@ -43,6 +49,12 @@ impl Intake {
     }
 }
 
+/// The bytes that a client's connection may hold of a message which is not read.
+pub(crate) fn buffered(client: Option<&Client>, length: usize) -> u64 {
+    let window = client.map_or(0, |client| client.connection.window.bytes());
+    (length as u64).min(window.max(STREAM_WINDOW_BYTES_MIN).into())
+}
+
 fn cost(bytes: usize, txn_parts: usize) -> u64 {
     MESSAGE_COPIES.saturating_mul(bytes as u64).saturating_add(TXN_PART_BYTES * txn_parts as u64)
 }
@@ -52,6 +64,8 @@ pub struct Incoming<B> {
     intake: Intake,
     client: Option<Arc<Client>>,
     flow: Flow,
+    /// How much longer the present message may wait in this member. The time in which its client sends does not count.
+    patience: Duration,
     may_be_gzip: bool,
     body: B,
     /// The rest of the last piece.
@@ -68,27 +82,40 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
     ) -> Result<Self, Status> {
         let may_be_gzip = names_gzip(headers)?;
         let client = caller.client.clone();
-        Ok(Self { intake, client, flow: caller.flow(), may_be_gzip, body, unread: Bytes::new() })
+        let left = |due: Instant| due.saturating_duration_since(Instant::now());
+        let patience = caller.due.map_or(intake.budgets.patience, left);
+        Ok(Self {
+            intake,
+            client,
+            flow: caller.flow(),
+            patience,
+            may_be_gzip,
+            body,
+            unread: Bytes::new(),
+        })
     }
 
-    /// The message of a call that has only one, once the client has ended its request.
-    pub async fn only(mut self) -> Result<(Bytes, Share), Status> {
+    /// The message of a call that has only one, once the client has ended its request; and the call's deadline.
+    pub async fn only(mut self) -> Result<(Bytes, Share, Instant), Status> {
         let _step = tally::during(Step::Receiving);
         let missing = || Status::internal("Missing request message.");
         let (is_packed, message, mut received) = self.receive().await?.ok_or_else(missing)?;
         // A stream that is answered before its end would be reset.
         while self.piece().await?.is_some() {}
         received.wait_for(None);
-        self.admit(is_packed, message).await
+        let deadline = Instant::now() + self.patience;
+        let (message, share) = self.admit(is_packed, message, deadline).await?;
+        Ok((message, share, deadline))
     }
 
     /// The next message of a stream; `None` at its end.
     pub async fn next(&mut self) -> Result<Option<(Bytes, Share)>, Status> {
+        self.patience = self.intake.budgets.patience;
         let Some((is_packed, message, mut received)) = self.receive().await? else {
             return Ok(None);
         };
         received.wait_for(None);
-        self.admit(is_packed, message).await.map(Some)
+        self.admit(is_packed, message, Instant::now() + self.patience).await.map(Some)
     }
 
     /// The next message as it was sent, and whether it is compressed.
@@ -103,24 +130,54 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         if length > self.intake.bytes_max {
             return Err(messages::too_large(length, self.intake.bytes_max));
         }
-        let mut share = Share::default();
         if length > SMALL_MESSAGE_BYTES.max(self.unread.len()) {
-            // Flow control holds the rest of the message back while it waits.
-            let (budgets, bytes) = (&self.intake.budgets, length as u64);
-            let admitted = budgets.receive(self.flow, bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
-            share = admitted.await.map_err(status::unavailable)?;
-            share.wait_for(self.client.as_deref());
+            let (message, share) = Box::pin(self.receive_large(length)).await?;
+            return Ok(Some((flag == 1, message, share)));
         }
         let message = self.take(length).await?.ok_or_else(cut_short)?;
-        Ok(Some((flag == 1, message, share)))
+        Ok(Some((flag == 1, message, Share::default())))
+    }
+
+    /// Flow control holds the rest of the message back while it waits for its share.
+    async fn receive_large(&mut self, length: usize) -> Result<(Bytes, Share), Status> {
+        let (budgets, client) = (Arc::clone(&self.intake.budgets), self.client.clone());
+        let (buffered, deadline) =
+            (buffered(client.as_deref(), length), Instant::now() + self.patience);
+        let admitted =
+            budgets.receive(Arrival { flow: self.flow, buffered, deadline }, length as u64);
+        let mut share = admitted.await.map_err(status::unavailable)?;
+        self.patience = deadline.saturating_duration_since(Instant::now());
+        share.wait_for(client.as_deref());
+        let mut taking = pin!(self.take(length));
+        let message = match timeout(LONG_LINE, &mut taking).await {
+            Ok(taken) => taken,
+            Err(_elapsed) => {
+                let wide = budgets.wide_window_bytes().filter(|_| buffered < length as u64);
+                if let Some((client, wide)) = client.zip(wide) {
+                    // The library renews a window only after half of it was read.
+                    let bytes = wide.min(2 * length as u64);
+                    client.connection.window.widen(u32::try_from(bytes).unwrap_or(0));
+                }
+                taking.await
+            }
+        };
+        Ok((message?.ok_or_else(cut_short)?, share))
     }
 
     /// Takes the memory for decoding a message, and returns it uncompressed.
-    async fn admit(&mut self, is_packed: bool, message: Bytes) -> Result<(Bytes, Share), Status> {
+    async fn admit(
+        &mut self,
+        is_packed: bool,
+        message: Bytes,
+        deadline: Instant,
+    ) -> Result<(Bytes, Share), Status> {
         let Intake { budgets, bytes_max, txn_parts_max } = &self.intake;
         let buffered = message.len().min(SMALL_MESSAGE_BYTES) as u64;
         let take = async |flow, bytes| {
-            budgets.decode(flow, bytes, buffered).await.map_err(status::unavailable)
+            budgets
+                .decode(Arrival { flow, buffered, deadline }, bytes)
+                .await
+                .map_err(status::unavailable)
         };
         let small = match is_packed {
             false => Some(message.clone()),
@@ -213,9 +270,9 @@ fn decompress(compressed: &[u8], bytes_max: usize) -> Result<Option<Bytes>, Stat
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
-    use std::time::Duration;
 
     use futures_util::stream;
+    use kvd_member::memory::Memory;
     use tonic::Code;
 
     use super::*;
@@ -237,7 +294,7 @@ mod tests {
     }
 
     fn intake() -> Intake {
-        let budgets = Arc::new(Budgets::new(1 << 20, Duration::from_secs(7)));
+        let budgets = Arc::new(Budgets::new(Memory::ample(), None, Duration::from_secs(7)));
         Intake { budgets, bytes_max: BYTES_MAX, txn_parts_max: None }
     }
 
@@ -295,13 +352,31 @@ mod tests {
         let intake = Intake { bytes_max: 1 << 20, ..intake() };
         let packed =
             || incoming(intake.clone(), Some("gzip"), vec![gzip(&[&[7; BYTES_MAX]])]).unwrap();
-        let (_message, share) = packed().only().await.unwrap();
+        let (_message, share, _deadline) = packed().only().await.unwrap();
         assert_eq!(share.bytes(), MESSAGE_COPIES * BYTES_MAX as u64);
         drop(share);
         let _all = intake.budgets.decoded.take(Flow::default(), u64::MAX).await.unwrap();
         assert_eq!(packed().only().await.unwrap_err().message(), "etcdserver: too many requests");
         let small = incoming(intake.clone(), Some("gzip"), vec![gzip(&[&[7; 5000]])]).unwrap();
         assert!(small.only().await.is_ok(), "small messages do not wait for large ones");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_waits_of_a_message_have_one_deadline() {
+        let (intake, begun) = (Intake { bytes_max: 1 << 20, ..intake() }, Instant::now());
+        let (budgets, message) = (Arc::clone(&intake.budgets), framed(0, &[7; 1 << 20]));
+        let arrival = Arrival { flow: Flow::default(), buffered: 0, deadline: begun };
+        let mut received = Vec::new();
+        while let Ok(share) = budgets.receive(arrival, 1 << 20).await {
+            received.push(share);
+        }
+        let _decoded = budgets.decoded.take(Flow::default(), u64::MAX).await.unwrap();
+        let reading = incoming(intake, None, vec![message.slice(..9), message.slice(9..)]).unwrap();
+        let (read, ()) = tokio::join!(reading.only(), async {
+            tokio::time::advance(Duration::from_secs(5)).await;
+            drop(received);
+        });
+        assert!(read.is_err() && begun.elapsed() == budgets.patience, "{:?}", begun.elapsed());
     }
 
     #[tokio::test]

@@ -1,38 +1,47 @@
 //! Bounds the memory of calls that last as long as their clients like: streams, their watches, and calls that wait for
-//! a lock. An address never retains more than it leaves free, so it cannot keep other addresses out.
+//! a lock; and that of all calls, once they are thousands. Only the memory that the process really uses limits them. An address leaves a part of it free, so it cannot keep
+//! other addresses out.
 
 use std::collections::HashMap;
 use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_member::error::Unavailable;
-use rustix::process::{Resource, getrlimit};
+use kvd_member::limits::CALL_BYTES;
+use kvd_member::memory::{Memory, Use};
+use kvd_net::Client;
 use tonic::Status;
 
 use super::status;
 
-/// The memory that is assumed if the system states none.
-const MEMORY_BYTES_ASSUMED: u64 = 8 << 30;
+/// An address retains at most so many times the memory that is free.
+const OWN_FOR_FREE: usize = 3;
 
-/// Growth in bytes after which the limit is read again.
-const LOOK_BYTES: usize = 16 << 20;
+/// Growth in bytes after which the free memory is measured again.
+const MEASURE_BYTES: usize = 256 << 10;
 
 /// The bytes that all lasting calls of a member retain.
 pub(crate) struct Retained {
-    /// Tells the most bytes. A container's limit can change while the member runs.
-    limit: fn() -> usize,
+    /// Measures the free bytes, given those that are retained.
+    measure: Box<dyn Fn(usize) -> usize + Send + Sync>,
     counts: Mutex<Counts>,
+    /// Each call in progress holds a clone.
+    calls: Arc<()>,
+}
+
+/// Counts a call as in progress, on its member and on its connection.
+pub(crate) struct InProgress {
+    _counts: (Arc<()>, Option<Arc<()>>),
 }
 
 #[derive(Default)]
 struct Counts {
+    /// The last measurement, and the growth since.
+    free: usize,
+    grown: usize,
     total: usize,
-    bytes_max: usize,
-    /// The total from which the limit is read again.
-    next_look: usize,
     by_address: HashMap<Option<IpAddr>, usize>,
 }
 
@@ -47,14 +56,40 @@ pub(crate) struct Claim {
 }
 
 impl Retained {
-    /// Allows half of the memory that this process may use. A fixed number would be too large for a small container, or
-    /// too small for a member with a million watches.
-    pub(crate) fn of_process() -> Arc<Self> {
-        Self::new(|| usize::try_from(memory_bytes() / 2).unwrap_or(usize::MAX))
+    /// Allows the memory that this process does not use, apart from a reserve for responses. A member whose keys leave
+    /// less than that is no use without any watch, so a few are always allowed.
+    pub(crate) fn of_process(memory: Memory) -> Arc<Self> {
+        Self::new(move |retained| {
+            let taken = used_bytes().unwrap_or(0) + memory.bytes(Use::Answers);
+            let free =
+                usize::try_from(memory.limit_bytes().saturating_sub(taken)).unwrap_or(usize::MAX);
+            free.max(memory.size(Use::Events).saturating_sub(retained))
+        })
     }
 
-    fn new(limit: fn() -> usize) -> Arc<Self> {
-        Arc::new(Self { limit, counts: Mutex::default() })
+    fn new(measure: impl Fn(usize) -> usize + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            measure: Box::new(measure),
+            counts: Mutex::default(),
+            calls: Arc::default(),
+        })
+    }
+
+    /// Begins a call that does not last. It is refused if the calls in progress take more than `always_bytes` and more than is free, unless
+    /// it is the only one of its connection.
+    pub(super) fn begin(
+        &self,
+        client: Option<&Client>,
+        always_bytes: usize,
+    ) -> Result<InProgress, Status> {
+        let own = client.map(|client| Arc::clone(&*client.connection.calls));
+        let has_others = own.as_ref().is_some_and(|own| Arc::strong_count(own) > 2);
+        let bytes =
+            (Arc::strong_count(&self.calls) as u64 * CALL_BYTES).try_into().unwrap_or(usize::MAX);
+        if has_others && bytes > always_bytes && bytes > (self.measure)(bytes) {
+            return Err(status::unavailable(Unavailable::TooManyRequests));
+        }
+        Ok(InProgress { _counts: (Arc::clone(&self.calls), own) })
     }
 
     /// Counts a new call.
@@ -87,16 +122,16 @@ impl Claim {
         let mut counts = self.retained.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.bytes.load(Ordering::Relaxed);
         let own = counts.by_address.get(&self.address).copied().unwrap_or(0);
-        let (own, total) = (own - before + bytes, counts.total - before + bytes);
-        if total >= counts.next_look {
-            (counts.bytes_max, counts.next_look) = ((self.retained.limit)(), usize::MAX);
-        }
-        counts.next_look = counts.next_look.min(total.saturating_add(LOOK_BYTES));
-        if bytes > before && own > counts.bytes_max.saturating_sub(total) {
-            return false;
+        let (own, growth) = (own - before + bytes, bytes.saturating_sub(before));
+        let fits = |counts: &Counts| own / OWN_FOR_FREE + counts.grown + growth <= counts.free;
+        if growth > 0 && (counts.grown >= MEASURE_BYTES || !fits(&counts)) {
+            (counts.free, counts.grown) = ((self.retained.measure)(counts.total), 0);
+            if !fits(&counts) {
+                return false;
+            }
         }
         self.bytes.store(bytes, Ordering::Relaxed);
-        counts.total = total;
+        (counts.grown, counts.total) = (counts.grown + growth, counts.total - before + bytes);
         match own {
             0 => counts.by_address.remove(&self.address),
             _ => counts.by_address.insert(self.address, own),
@@ -111,33 +146,12 @@ impl Drop for Claim {
     }
 }
 
-/// The least of the machine's memory, the limits of the process, and those of its control groups.
-fn memory_bytes() -> u64 {
-    let machine = fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
-        let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-        line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
-    });
-    let process = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let groups = group_bytes(Path::new("/sys/fs/cgroup"), &groups);
-    let limits = process.into_iter().chain([groups]).flatten();
-    limits.fold(machine.unwrap_or(MEMORY_BYTES_ASSUMED), u64::min)
-}
-
-/// The lowest limit of the control groups that `/proc/self/cgroup` lists, and of their parents.
-fn group_bytes(root: &Path, groups: &str) -> Option<u64> {
-    let lowest = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
-            "memory" => "memory.limit_in_bytes",
-            _ => return None,
-        };
-        let files =
-            Path::new(group).ancestors().map(|it| root.join(controllers).join(it).join(file));
-        files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok()).min()
-    };
-    groups.lines().filter_map(lowest).min()
+/// The resident memory of the process, without pages of files, which the system can drop.
+fn used_bytes() -> Option<u64> {
+    let pages = fs::read_to_string("/proc/self/statm").ok()?;
+    let mut pages = pages.split(' ').skip(1).map(str::parse::<u64>);
+    let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
+    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
 #[cfg(test)]
@@ -145,33 +159,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_leaves_as_much_as_it_takes() {
-        let retained = Retained::new(|| 1000);
-        let claim = |last: u8, base| retained.claim(Some(IpAddr::from([10, 0, 0, last])), base);
-        let first = claim(1, 100).unwrap();
-        assert!(first.keep(401).is_err() && first.keep(400).is_ok());
-        assert!(claim(1, 1).is_err() && claim(2, 251).is_err());
-        let second = claim(2, 250).unwrap();
-        assert!(first.keep(399).is_ok(), "it is above its limit now, but gives memory back");
-        drop((first, second));
-        assert!(retained.counts.lock().unwrap().by_address.is_empty());
-        assert!(claim(1, 500).is_ok());
+    fn without_memory_a_connection_keeps_one_call() {
+        let (retained, client) = (Retained::new(|_| 0), Client::default());
+        let first = retained.begin(Some(&client), 0).unwrap();
+        assert!(retained.begin(Some(&client), 0).is_err());
+        assert!(retained.begin(Some(&client), 1 << 20).is_ok());
+        drop(first);
+        assert!(retained.begin(Some(&client), 0).is_ok());
     }
 
     #[test]
-    fn the_lowest_limit_of_a_group_and_its_parents_counts() {
-        let root = tempfile::tempdir().unwrap();
-        for (file, limit) in [
-            ("a/memory.max", "700\n"),
-            ("a/b/memory.max", "max\n"),
-            ("memory/memory.limit_in_bytes", "900\n"),
-        ] {
-            let file = root.path().join(file);
-            fs::create_dir_all(file.parent().unwrap()).unwrap();
-            fs::write(file, limit).unwrap();
-        }
-        assert_eq!(group_bytes(root.path(), "0::/a/b\n"), Some(700));
-        assert_eq!(group_bytes(root.path(), "5:cpu:/a\n4:memory:/not/mounted\n"), Some(900));
-        assert_eq!(group_bytes(root.path(), "0::/\n"), None);
+    fn an_address_leaves_a_third_of_what_it_takes() {
+        let free = Arc::new(AtomicUsize::new(1000));
+        let measured = Arc::clone(&free);
+        let retained = Retained::new(move |_| measured.load(Ordering::Relaxed));
+        let claim = |last: u8, base| retained.claim(Some(IpAddr::from([10, 0, 0, last])), base);
+        assert!(claim(1, 751).is_err());
+        let first = claim(1, 750).unwrap();
+        free.store(250, Ordering::Relaxed);
+        assert!(claim(1, 1).is_err() && claim(2, 189).is_err());
+        let second = claim(2, 180).unwrap();
+        free.store(0, Ordering::Relaxed);
+        assert!(first.keep(0).is_ok(), "a call that does not grow is never refused");
+        drop((first, second));
+        assert!(retained.counts.lock().unwrap().by_address.is_empty());
     }
 }

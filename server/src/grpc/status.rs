@@ -176,7 +176,7 @@ fn rejection(rejection: &Rejection) -> (Code, Cow<'static, str>) {
         // etcd has no such error: its gRPC library refuses to send the answer.
         Rejection::AnswerTooLarge => (
             Code::ResourceExhausted,
-            "kvd: the answer is larger than a message may be (2 GiB), or than --max-response-bytes allows for a transaction, a delete, a sorted range or a lease's keys; ask for fewer keys at once, or use RangeStream",
+            "kvd: the answer is larger than a message may be (2 GiB), or than --max-response-bytes allows for a sorted range or a lease's keys; ask for fewer keys at once, or use RangeStream",
         ),
         // etcd has no such error: it applies nothing else until the transaction ends.
         Rejection::TooMuchWork => (

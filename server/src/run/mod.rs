@@ -3,6 +3,7 @@
 //! Consensus and the peer port have a runtime of their own, so that a busy client port cannot delay heartbeats.
 
 mod adopt;
+mod memory;
 mod peer_port;
 mod ports;
 pub mod process;
@@ -66,8 +67,9 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     let shutdown = Shutdown::new();
     let services = new_runtime()?;
     let fatal = FatalSignal::new();
-    tell_start(&config);
     let ending = services.block_on(async {
+        let memory = memory::limit(&config);
+        tell_start(&config, memory.limit_bytes());
         tokio::spawn(listen::tick());
         let meters = Meters::new(config.slow_apply);
         // First, so that a port in use is reported before anything is changed.
@@ -78,6 +80,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             meters: meters.clone(),
             traces: traces.clone(),
             clients: runtime::Handle::current(),
+            memory,
             fatal: fatal.clone(),
             shutdown: shutdown.clone(),
         };
@@ -194,12 +197,13 @@ fn metrics(config: &Config, node: &Node, meters: &Meters) -> Metrics {
     )
 }
 
-fn tell_start(config: &Config) {
+fn tell_start(config: &Config, memory_limit_bytes: u64) {
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         name = config.name,
         data_dir = %config.data_dir.display(),
         quota_bytes = quota_bytes(config.quota_bytes),
+        memory_limit_bytes,
         topology = config.topology.map(tracing::field::display),
         "starting"
     );

@@ -9,8 +9,10 @@ use kvd_member::node::Node;
 use kvd_member::threads::give_way;
 use kvd_member::{Dialer, Timing};
 use kvd_net::encryption::Encryption;
+use kvd_net::listen::limits::STREAM_WINDOW_BYTES_MIN;
 use kvd_net::listen::{
-    self, Age, ConnectionLimits, ConnectionThreads, Endpoint, Guard, Port, Services,
+    self, Age, ConnectionLimits, ConnectionThreads, Endpoint, Guard, HandshakeThread, Port,
+    Services,
 };
 use kvd_net::shutdown::Shutdown;
 use kvd_net::transport::Tcp;
@@ -63,6 +65,7 @@ pub(super) async fn bind_peers(
 ) -> anyhow::Result<Vec<Port>> {
     let (tls, checks_origin) = (encryption.peers.clone(), config.peer_tls.checks_origin);
     let guard = Guard::new(Endpoint::Peer, tls, checks_origin, meters.clone());
+    let guard = guard.with_handshakes_on(HandshakeThread::Apart);
     bind_all(config, &config.listen_peer_urls, &[], &guard).await
 }
 
@@ -71,6 +74,7 @@ pub(super) fn dialer(config: &Config, encryption: &Encryption) -> Dialer {
     let net = Tcp { source: config.peer_source, ..Tcp::default() };
     let timing = Timing::new(config.heartbeat_ms, config.election_ms);
     Dialer::new(Arc::new(net), encryption.connector.clone(), timing)
+        .with_handshakes_on(HandshakeThread::Apart)
 }
 
 /// The number of threads that only serve connections.
@@ -113,7 +117,13 @@ impl Ports {
         let shown = http::metrics_router(Arc::clone(node), Arc::clone(metrics));
         let kept = &config.connections;
         let dismissing = Arc::clone(node);
+        let budgets = Arc::clone(node.budgets());
         let limits = ConnectionLimits {
+            stream_window_bytes: Arc::new(move || {
+                u32::try_from(budgets.window_bytes())
+                    .unwrap_or(u32::MAX)
+                    .max(STREAM_WINDOW_BYTES_MIN)
+            }),
             dismissal: Some(Arc::new(move || {
                 let node = Arc::clone(&dismissing);
                 Box::pin(async move { node.door().dismisses().await })

@@ -16,6 +16,7 @@ use kvd_member::config::{MemberConfig, NodeLimits, World};
 use kvd_member::fatal::FatalSignal;
 use kvd_member::lifecycle::{Flags, Identified, InitialCluster, check_releases, identify};
 use kvd_member::limits::{COMPRESSION_POLL, STATE_COMPARE_INTERVAL, STATE_SAMPLE_ENTRIES};
+use kvd_member::memory::Memory;
 use kvd_member::stores::LiveState;
 use kvd_member::stores::sled::SledStores;
 use kvd_member::threads::Threads;
@@ -48,6 +49,7 @@ pub(super) struct Shared {
     pub(super) traces: Traces,
     /// The runtime that serves clients.
     pub(super) clients: Handle,
+    pub(super) memory: Memory,
     pub(super) fatal: FatalSignal,
     pub(super) shutdown: Shutdown,
 }
@@ -61,7 +63,7 @@ pub(super) async fn open_world(
 ) -> anyhow::Result<(Identified, World, LiveState, Vec<Port>)> {
     // A port in use is reported before anything is changed.
     drop(bind_peers().await?);
-    let Shared { meters, traces, clients, fatal, shutdown } = shared;
+    let Shared { meters, traces, clients, memory, fatal, shutdown } = shared;
     if let Some(earlier) = data_of_earlier_image(config) {
         let earlier = earlier.display();
         bail!(
@@ -110,8 +112,9 @@ pub(super) async fn open_world(
     }
     let volume = Arc::new(volume);
     // On a thread, because reading a large state takes seconds.
-    let (watch, counted) = (Arc::clone(&volume), meters.clone());
-    let opened = tokio::task::spawn_blocking(move || SledStores::open(data_dir, watch, &counted));
+    let (watch, limit, counted) = (Arc::clone(&volume), memory.clone(), meters.clone());
+    let opened =
+        tokio::task::spawn_blocking(move || SledStores::open(data_dir, watch, &limit, &counted));
     let (stores, live) = opened.await??;
     // Not earlier, or the reserve file could take the room that opening needs.
     let levels = watch_space(folders, Arc::clone(&volume), free_bytes, shutdown.clone());
@@ -126,6 +129,7 @@ pub(super) async fn open_world(
         pause: Arc::new(|| Duration::ZERO),
         markers,
         stores: Arc::new(stores),
+        memory,
         volume,
         levels,
         random: Arc::new(Mutex::new(rand::random::<u64>)),

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use http::HeaderMap;
+use http_body_util::BodyExt as _;
 use kvd_core::command::{Command, Txn};
 use kvd_core::outcome::{Applied, OpAnswer, Rejection, Response as Answer, TxnAnswer};
 use kvd_core::query::{EncodedKeys, Keys, ReadTxn};
@@ -11,21 +13,50 @@ use kvd_member::budget::Share;
 use kvd_member::error::RequestError;
 use kvd_member::fair::Kind;
 use kvd_member::node::Node;
-use kvd_member::request::Consistency;
+use kvd_member::request::{Consistency, Written};
 use kvd_proto::etcdserverpb as pb;
 use kvd_telemetry::accounts::tally;
+use prost::Message;
 use tonic::{Response, Status};
 
 use super::convert::{header, kv as convert};
 use super::range::Encoded;
 use super::range_stream;
-use super::write::write;
-use crate::grpc::call::respond;
+use super::spliced::Spliced;
+use super::write::write_keys;
+use crate::grpc::call::{decode, respond};
+use crate::grpc::messages::PREFIX_BYTES;
 use crate::grpc::one_request::OneRequest;
 use crate::grpc::{request_id, status, txn_parts};
 
 /// An answer, and the share of the budget that covers its memory until it is sent.
 pub(super) type Counted<T> = Result<(Response<T>, Share), Status>;
+
+/// The response to a put, a delete or a transaction.
+pub(super) enum Reply<T> {
+    Whole(Response<T>, Share),
+    Encoded(Body),
+}
+
+impl<T: Message + Default> Reply<T> {
+    fn send(self, request: &OneRequest<'_>) -> Result<axum::response::Response, Status> {
+        match self {
+            Self::Whole(response, share) => request.respond_with((response, share)),
+            Self::Encoded(body) => Ok(respond(HeaderMap::new(), body)),
+        }
+    }
+
+    /// The message, for another service that has asked for a few keys.
+    pub(super) async fn decoded(self) -> Result<T, Status> {
+        match self {
+            Self::Whole(response, _share) => Ok(response.into_inner()),
+            Self::Encoded(body) => {
+                let body = body.collect().await.map_err(|error| Status::unknown(error.to_string()));
+                decode(body?.to_bytes().slice(PREFIX_BYTES..))
+            }
+        }
+    }
+}
 
 /// Serves KV.
 pub(crate) struct KvService {
@@ -53,18 +84,18 @@ impl KvService {
             }
             "Put" => {
                 request.take_id()?;
-                request.respond_with(self.put(&request.caller, request.decode()?).await?)
+                self.put(&request.caller, request.decode()?).await?.send(&request)
             }
             "Txn" => {
                 let txn = request.decode()?;
                 if !convert::is_read_only(&txn) {
                     request.take_id()?;
                 }
-                request.respond_with(self.txn(&request.caller, txn).await?)
+                self.txn(&request.caller, txn).await?.send(&request)
             }
             "DeleteRange" => {
                 request.take_id()?;
-                request.respond_with(self.delete_range(&request.caller, request.decode()?).await?)
+                self.delete_range(&request.caller, request.decode()?).await?.send(&request)
             }
             "Compact" => {
                 request.take_id()?;
@@ -113,18 +144,21 @@ impl KvService {
     }
 
     /// Writes a key.
-    async fn put(&self, caller: &Caller, request: pb::PutRequest) -> Counted<pb::PutResponse> {
+    async fn put(
+        &self,
+        caller: &Caller,
+        request: pb::PutRequest,
+    ) -> Result<Reply<pb::PutResponse>, Status> {
         let cost_bytes = convert::put_cost(&request);
         let put = convert::put(request).map(Command::Put);
-        let (applied, share) = write(&self.node, caller, cost_bytes, put).await?;
-        let header = self.written(&applied);
-        match applied.outcome {
-            Ok(Answer::Put(answer)) => {
-                let response = pb::PutResponse { header, ..convert::put_response(answer) };
-                Ok((request_id::answer(response, applied.repeated), share))
+        let written = write_keys(&self.node, caller, cost_bytes, put).await?;
+        self.reply(caller, written, |header, answer| match answer {
+            Answer::Put(answer) => {
+                Some(pb::PutResponse { header, ..convert::put_response(answer) })
             }
-            _ => Err(status::wrong_answer()),
-        }
+            _ => None,
+        })
+        .await
     }
 
     /// Deletes keys.
@@ -132,18 +166,16 @@ impl KvService {
         &self,
         caller: &Caller,
         request: pb::DeleteRangeRequest,
-    ) -> Counted<pb::DeleteRangeResponse> {
+    ) -> Result<Reply<pb::DeleteRangeResponse>, Status> {
         let delete = convert::delete_range(request).map(Command::DeleteRange);
-        let (applied, share) = write(&self.node, caller, 0, delete).await?;
-        let header = self.written(&applied);
-        match applied.outcome {
-            Ok(Answer::DeleteRange(answer)) => {
-                let response = convert::delete_response(answer);
-                let response = pb::DeleteRangeResponse { header, ..response };
-                Ok((request_id::answer(response, applied.repeated), share))
+        let written = write_keys(&self.node, caller, 0, delete).await?;
+        self.reply(caller, written, |header, answer| match answer {
+            Answer::DeleteRange(it) => {
+                Some(pb::DeleteRangeResponse { header, ..convert::delete_response(it) })
             }
-            _ => Err(status::wrong_answer()),
-        }
+            _ => None,
+        })
+        .await
     }
 
     /// Runs a transaction.
@@ -151,25 +183,46 @@ impl KvService {
         &self,
         caller: &Caller,
         request: pb::TxnRequest,
-    ) -> Counted<pb::TxnResponse> {
+    ) -> Result<Reply<pb::TxnResponse>, Status> {
         let read_only = convert::is_read_only(&request);
         let cost_bytes = convert::txn_cost(&request);
         let consistency = convert::consistency(convert::is_serializable(&request));
         let txn = convert::txn(request, self.node.limits().txn_ops_max);
         if read_only {
-            return self.read_txn(caller, consistency, txn.map_err(status::rejected)?).await;
+            return Box::pin(self.read_txn(caller, consistency, txn.map_err(status::rejected)?))
+                .await;
         }
-        let (applied, share) = write(&self.node, caller, cost_bytes, txn.map(Command::Txn)).await?;
-        let header = self.written(&applied);
-        match applied.outcome {
-            Ok(Answer::Txn(answer)) => {
-                // As in etcd, all members count its comparisons, but only this one counts its ranges.
-                self.node.reader().count_ranges(ranges_in(&answer));
-                let response = pb::TxnResponse { header, ..convert::txn_response(answer) };
-                Ok((request_id::answer(response, applied.repeated), share))
+        let written = write_keys(&self.node, caller, cost_bytes, txn.map(Command::Txn)).await?;
+        // As in etcd, all members count its comparisons, but only this one counts its ranges.
+        self.node.reader().count_ranges(written.applied.outcome.as_ref().map_or(0, ranges_of));
+        self.reply(caller, written, |header, answer| match answer {
+            Answer::Txn(answer) => {
+                Some(pb::TxnResponse { header, ..convert::txn_response(answer) })
             }
-            _ => Err(status::wrong_answer()),
-        }
+            _ => None,
+        })
+        .await
+    }
+
+    /// The response to a write. `convert` makes it from an answer that has its keys.
+    async fn reply<T>(
+        &self,
+        caller: &Caller,
+        written: Written,
+        convert: fn(Option<pb::ResponseHeader>, Answer) -> Option<T>,
+    ) -> Result<Reply<T>, Status> {
+        tally::wrote();
+        let (header, Written { applied, keys, share }) = (self.written(&written.applied), written);
+        let (revision, answer) = (applied.revision, applied.outcome.map_err(status::rejected)?);
+        let Some(keys) = keys else {
+            let response = convert(header, answer).ok_or_else(status::wrong_answer)?;
+            return Ok(Reply::Whole(request_id::answer(response, applied.repeated), share));
+        };
+        let spliced = Spliced::answer(header, answer, keys).ok_or_else(status::wrong_answer)?;
+        // The write is applied, so the error must not look like its refusal.
+        let body = Box::pin(spliced.into_body(&self.node, caller, share)).await;
+        body.map(Reply::Encoded)
+            .map_err(|_| status::rejected(Rejection::AnswerNotKept { revision }))
     }
 
     /// Discards history.
@@ -189,7 +242,7 @@ impl KvService {
         if physical && compacted {
             self.node.maintenance().wait_compacted(caller).await.map_err(status::status)?;
         }
-        let (applied, share) = proposed.map_err(status::status)?;
+        let Written { applied, share, .. } = proposed.map_err(status::status)?;
         let Ok(Answer::Compact) = applied.outcome else { return Err(status::wrong_answer()) };
         let response = pb::CompactionResponse { header: self.written(&applied) };
         Ok((request_id::answer(response, applied.repeated), share))
@@ -201,14 +254,20 @@ impl KvService {
         caller: &Caller,
         consistency: Consistency,
         txn: Txn,
-    ) -> Counted<pb::TxnResponse> {
+    ) -> Result<Reply<pb::TxnResponse>, Status> {
         let admitted = self.node.reader().admit(caller, consistency).map_err(status::status)?;
         let compares = txn.compares.len();
         let read = admitted.read(ReadTxn(txn)).await;
         let (answer, _revision, share) = read.map_err(status::status)?;
-        self.node.reader().count_ranges(compares + ranges_in(&answer));
+        self.node.reader().count_ranges(compares + ranges_of(&answer.outline));
         let header = header(self.node.header(), answer.revision);
-        Ok((Response::new(pb::TxnResponse { header, ..convert::txn_response(answer) }), share))
+        let spliced = Spliced::answer(header, answer.outline, answer.keys)
+            .ok_or_else(status::wrong_answer)?;
+        spliced
+            .into_body(&self.node, caller, share)
+            .await
+            .map(Reply::Encoded)
+            .map_err(status::status)
     }
 
     /// The header of a write's answer. It states the write's revision, or the current one if the write changed nothing.
@@ -218,6 +277,10 @@ impl KvService {
 }
 
 /// The number of ranges that a transaction has read.
+fn ranges_of(answer: &Answer) -> usize {
+    if let Answer::Txn(answer) = answer { ranges_in(answer) } else { 0 }
+}
+
 fn ranges_in(answer: &TxnAnswer) -> usize {
     let ranges = |answer: &OpAnswer| match answer {
         OpAnswer::Range(..) => 1,

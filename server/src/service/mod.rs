@@ -22,6 +22,7 @@ mod range;
 mod range_stream;
 mod recipe;
 mod sessions;
+mod spliced;
 mod watch;
 mod watch_account;
 mod write;

@@ -9,7 +9,8 @@ use kvd_member::node::Node;
 use kvd_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::grpc::one_message::{self, OneMessage};
+use super::spliced::Spliced;
+use crate::grpc::one_message::OneMessage;
 use crate::grpc::status;
 
 /// An answer with encoded keys.
@@ -23,19 +24,13 @@ impl Encoded {
     /// The answer as one message, with its fields in the order of their numbers.
     pub(super) async fn into_body(self, node: &Node, caller: &Caller) -> Result<Body, Status> {
         let Self { header, range: EncodedRange { kvs, more, count }, share } = self;
+        let EncodedKvs::Whole(kvs) = kvs else {
+            let body =
+                Spliced::range(header, Some(kvs), more, count).into_body(node, caller, share);
+            return Box::pin(body).await.map_err(status::status);
+        };
         let before = pb::RangeResponse { header, ..pb::RangeResponse::default() };
         let behind = pb::RangeResponse { more, count, ..pb::RangeResponse::default() };
-        match kvs {
-            EncodedKvs::Whole(kvs) => Ok(Body::new(
-                OneMessage::around(kvs, EncodedKvs::ROOM, &before, &behind).counted(share),
-            )),
-            EncodedKvs::InPieces(keys) => {
-                let bytes = keys.left_bytes();
-                let pieces = Box::pin(node.large_answers().read_pieces(caller, *keys, share))
-                    .await
-                    .map_err(status::status)?;
-                Ok(one_message::in_pieces(pieces, bytes, &before, &behind))
-            }
-        }
+        Ok(Body::new(OneMessage::around(kvs, EncodedKvs::ROOM, &before, &behind).counted(share)))
     }
 }

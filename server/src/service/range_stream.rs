@@ -24,7 +24,7 @@ use kvd_core::view::{EncodedKvs, EncodedRange};
 use kvd_member::Caller;
 use kvd_member::error::{RequestError, Unavailable};
 use kvd_member::node::Node;
-use kvd_member::request::Consistency;
+use kvd_member::request::{Consistency, Part};
 use kvd_proto::etcdserverpb as pb;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -114,7 +114,8 @@ async fn send_sorted(
         }
         EncodedKvs::InPieces(keys) => {
             let mut left = keys.left_bytes();
-            let mut pieces = node.large_answers().read_pieces(caller, *keys, share).await?;
+            let mut pieces =
+                node.large_answers().read_pieces(caller, vec![Part::Keys(keys)], share).await?;
             while left > 0 {
                 let piece = pieces.recv().await.ok_or(Unavailable::Stopped)??;
                 left = left.saturating_sub(piece.len() as u64);

@@ -224,7 +224,9 @@ impl Stream for WatchResponses {
                 this.account.note(&message);
                 let header = this.node.header();
                 this.parts = convert::responses(header, message, this.fragment_bytes);
-                this.account.sent(this.parts.iter().map(|part| part.head.encoded_len()).sum());
+                this.account.sent(
+                    this.parts.iter().flat_map(|part| &part.head).map(|it| it.encoded_len()).sum(),
+                );
                 this.parts.pop_front().map(Ok)
             }
             Some(Err(reason)) => {

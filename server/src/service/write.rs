@@ -6,6 +6,7 @@ use kvd_core::outcome::{Applied, Rejection};
 use kvd_member::Caller;
 use kvd_member::budget::Share;
 use kvd_member::node::Node;
+use kvd_member::request::Written;
 use kvd_proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
@@ -33,13 +34,24 @@ pub(super) async fn write_and_respond(
     request.respond_with((request_id::answer(response, applied.repeated), share))
 }
 
-/// Admits and writes a command. etcd counts `cost_bytes` against the quota for its request.
+/// Admits and writes a command whose answer has no keys. etcd counts `cost_bytes` against the quota for its request.
 pub(super) async fn write(
     node: &Node,
     caller: &Caller,
     cost_bytes: u64,
     command: Result<Command, Rejection>,
 ) -> Result<(Applied, Share), Status> {
+    let Written { applied, share, .. } = write_keys(node, caller, cost_bytes, command).await?;
+    Ok((applied, share))
+}
+
+/// The same for any command.
+pub(super) async fn write_keys(
+    node: &Node,
+    caller: &Caller,
+    cost_bytes: u64,
+    command: Result<Command, Rejection>,
+) -> Result<Written, Status> {
     let admitted = node.writer().admit(caller, cost_bytes, command).await.map_err(status)?;
     admitted.write().await.map_err(status)
 }

@@ -138,7 +138,9 @@ impl Checkpointer {
 /// Room without which a checkpoint is not begun, so that it does not fill the device in vain at each attempt. The store
 /// may ask for more.
 fn needed_bytes(checkpoint: &Checkpoint) -> u64 {
-    crate::space::stored(checkpoint.blocks.iter().map(|(_, block)| block.len() as u64).sum())
+    crate::space::stored(
+        checkpoint.blocks.iter().map(|(_, block)| block.encoded_len() as u64).sum(),
+    )
 }
 
 /// Wakes a waiting checkpointer when the log became durable, room was made, or the member stops.

@@ -118,14 +118,15 @@ impl SplitStore {
 
     /// Writes the large blocks of a checkpoint, unless an earlier release may still have to read the directory.
     fn write_large(&self, checkpoint: &Checkpoint) -> Result<Option<Indexed>, StoreError> {
-        let large = || checkpoint.blocks.iter().filter(|(_, block)| LargeBlock::is_one(block));
+        let large =
+            || checkpoint.blocks.iter().filter_map(|(id, it)| Some((*id, it.large()?.clone())));
         let is_allowed = self.writes_files.load(Ordering::Relaxed)
             || self.catalog().in_use().next().is_some()
-            || large().any(|(_, block)| Format::of_block(block) >= Format::Fourth);
+            || large().any(|(_, block)| Format::of_block(&block) >= Format::Fourth);
         if !is_allowed {
             return Ok(None);
         }
-        self.write(large().cloned().collect())
+        self.write(large().collect())
     }
 
     fn write(&self, blocks: Vec<(BlockId, Bytes)>) -> Result<Option<Indexed>, StoreError> {

@@ -17,6 +17,7 @@ use futures_util::stream;
 use http::{HeaderMap, HeaderValue};
 use kvd::grpc::request_message::{Incoming, Intake};
 use kvd_member::budget::Budgets;
+use kvd_member::memory::Memory;
 use kvd_proto::etcdserverpb::request_op::Request;
 use kvd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use prost::Message as _;
@@ -64,7 +65,7 @@ pub(crate) fn check(input: Input<'_>) -> bool {
     if is_gzip {
         headers.insert("grpc-encoding", HeaderValue::from_static("gzip"));
     }
-    let budgets = Arc::new(Budgets::new(1 << 20, Duration::ZERO));
+    let budgets = Arc::new(Budgets::new(Memory::ample(), Some(1 << 20), Duration::ZERO));
     let intake =
         Intake { budgets, bytes_max: BYTES_MAX, txn_parts_max: is_txn.then_some(TXN_PARTS_MAX) };
     let chunks: Vec<Result<Bytes, Infallible>> =

@@ -76,7 +76,7 @@ pub(crate) fn open(meta: Meta, pieces: &[Piece]) -> Result<State, Fatal> {
     for piece in pieces.iter().cloned() {
         match piece {
             Piece::Row { table, id, row } => rows.push((table, id, Some(row))),
-            Piece::Block { id, block } => blocks.push((id, block)),
+            Piece::Block { id, block } => blocks.push((id, block.into())),
             Piece::Header { .. } | Piece::End => {}
         }
     }

@@ -333,8 +333,14 @@ pub(crate) const SERVED: &[Flag] = &[
     own(
         "max-response-bytes",
         Kind::Uint,
-        "134217728",
-        "Maximum memory for the response to a transaction, a delete or a sorted range; about twice the response's size. All large responses together take at most twice as much.",
+        "0",
+        "Maximum memory for one response that cannot be sent in chunks, such as a range sorted by value or the keys of a lease; 0 for a quarter of the memory limit.",
+    ),
+    own(
+        "memory-limit-bytes",
+        Kind::Uint,
+        "0",
+        "Memory that the member may use; caches and budgets are fractions of it. 0 for the limit of its control group, of the process or of the machine, whichever is lowest.",
     ),
     served("max-txn-ops", Kind::Uint, "128", "Maximum number of operations in a transaction."),
     served(

@@ -14,6 +14,11 @@ use super::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use crate::command::Membership;
 use crate::ids::{ChangeId, Index, LogId, MemberId, Revision, Term};
 
+/// The blocks of a checkpoint as a store returns them.
+pub fn blocks_of(checkpoint: &Checkpoint) -> Vec<(BlockId, Bytes)> {
+    checkpoint.blocks.iter().map(|(id, block)| (*id, block.encode())).collect()
+}
+
 /// A store under test.
 pub trait Subject {
     /// The store.
@@ -99,7 +104,7 @@ impl Draft {
     /// Adds a block that starts with the first change of a revision.
     #[must_use]
     pub fn block(mut self, main: i64, block: impl Into<Bytes>) -> Self {
-        self.0.blocks.push((block_id(main, self.0.meta.sequence), block.into()));
+        self.0.blocks.push((block_id(main, self.0.meta.sequence), block.into().into()));
         self
     }
 
@@ -197,7 +202,7 @@ fn commit_survives(subject: Box<dyn Subject>) {
         .build();
     commit(&*subject, &first);
     let before = read(&*subject);
-    assert_eq!(before.blocks, first.blocks, "blocks come in order of their first change");
+    assert_eq!(before.blocks, blocks_of(&first), "blocks come in order of their first change");
     assert_eq!(before.rows.len(), 2);
     let subject = subject.crash();
     assert_eq!(read(&*subject), before, "a committed checkpoint survives");
@@ -332,7 +337,7 @@ fn large_blocks_come_back_whole(subject: Box<dyn Subject>) {
         .build();
     commit(&*subject, &first);
     let subject = subject.crash();
-    assert_eq!(read(&*subject).blocks, first.blocks);
+    assert_eq!(read(&*subject).blocks, blocks_of(&first));
     commit(&*subject, &checkpoint(2).free(3, 1).blocks(3).rows(1).build());
     commit(&*subject, &checkpoint(3).blocks(3).rows(1).build());
     assert_eq!(read(&*subject.crash()).blocks.len(), 3, "and it can be freed");

@@ -184,7 +184,7 @@ impl CommittedContent {
             }
             // A block replaces an older one that starts with the same change.
             next.blocks.retain(|old, _| old.first != id.first || old.sequence == id.sequence);
-            if next.blocks.insert(*id, block.clone()).is_some() {
+            if next.blocks.insert(*id, block.encode()).is_some() {
                 return corrupt(format!("block {id:?} is there twice"));
             }
         }

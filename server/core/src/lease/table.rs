@@ -120,8 +120,9 @@ impl Leases {
 
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.leases.remove(&id)?;
-        for key in &lease.keys {
-            self.claims.remove(&(id, Arc::clone(key)));
+        let claims = self.claims.range((id, Arc::default())..).map(|(claim, _)| claim.clone());
+        for claim in Vec::from_iter(claims.take_while(|(lease, _)| *lease == id)) {
+            self.claims.remove(&claim);
         }
         Some(lease)
     }

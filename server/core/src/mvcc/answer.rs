@@ -1,7 +1,8 @@
 //! Builds the answers of operations, apart from what they change.
 //!
 //! An answer depends only on the keys right before its operation. These are selected then, by the index, and read once
-//! all operations have run. So an answer that nobody wants, or that is too large, costs no read of a value.
+//! all operations have run. So an answer that no client wants costs no read of a value. Neither does a large one: the
+//! client's member builds that [from history](crate::view::View::written_answer).
 
 use std::borrow::Cow;
 
@@ -32,7 +33,7 @@ pub(crate) struct Effect {
 
 impl<'a> Op<'a> {
     /// The keys that its answer contains.
-    fn query(self) -> Option<Cow<'a, RangeQuery>> {
+    pub(crate) fn query(self) -> Option<Cow<'a, RangeQuery>> {
         let range = match self {
             Self::Range(query) => return Some(Cow::Borrowed(query)),
             Self::Put(put) => put.prev_kv.then(|| KeyRange::Key(put.key.clone()))?,
@@ -78,7 +79,7 @@ impl Answers {
         let at = reader.resolve(query.revision).map_err(|rejection| {
             Fatal::Invariant(format!("a checked range was refused: {rejection}"))
         })?;
-        let selected = reader.select(&query, at, Count::Range, Price::DECODED)?;
+        let selected = reader.select(&query, at.into(), Count::Range, Price::DECODED)?;
         if !selected.keys_only {
             reader.check_kept(&selected.found)?;
         }

@@ -9,6 +9,7 @@
 
 mod compressed;
 mod outline;
+mod tombstones;
 
 use std::sync::Arc;
 
@@ -17,6 +18,8 @@ use bytes::Bytes;
 pub(crate) use self::compressed::CompressedBlock;
 pub use self::outline::LargeBlock;
 pub(crate) use self::outline::{Outline, Recovered, Summary};
+pub use self::tombstones::BlockBytes;
+pub(crate) use self::tombstones::Tombstones;
 use super::record::Record;
 use crate::checkpoint::BlockId;
 use crate::codec::wire::{Reader, Writer, put_varint};

@@ -34,7 +34,7 @@ use self::directory::{Directory, Slot};
 pub use self::merge::{BlockUse, Sparse};
 pub use self::run::Run;
 pub use self::scrub::{Converted, Scrubbed};
-use super::block::{Block, Stored, room_for};
+use super::block::{Block, BlockBytes, Stored, Tombstones, room_for};
 use super::record::Record;
 use crate::checkpoint::{BlockId, CheckpointStore, StoreError};
 use crate::ids::{ChangeId, Index, Revision};
@@ -49,6 +49,8 @@ pub enum Access {
     Memory,
     /// The checkpoint store too; the call can block.
     Disk,
+    /// The same for a long pass that will not come back, so the cache of blocks does not grow for it.
+    Once,
 }
 
 /// All changes in the store.
@@ -66,13 +68,15 @@ pub(crate) struct History {
 struct Parts {
     /// Records after the last sealed block.
     open: Vec<Record>,
+    /// The keys of those that are tombstones of a large delete.
+    open_keys: Vec<Arc<[u8]>>,
     open_bytes: usize,
     open_dead: u16,
     /// The newest change of all sealed blocks.
     newest: ChangeId,
     directory: Directory,
     /// Sealed blocks that are not yet in a durable checkpoint.
-    sealed: BTreeMap<ChangeId, Arc<Block>>,
+    sealed: BTreeMap<ChangeId, Sealed>,
     sealed_bytes: u64,
     /// Sequence of the checkpoint that will contain the blocks sealed from now on.
     sequence: u64,
@@ -81,6 +85,36 @@ struct Parts {
     /// Blocks whose records have moved to other blocks: the next checkpoint frees them.
     replaced: Vec<Slot>,
     dictionaries: Kept,
+}
+
+/// A block that only memory has.
+#[derive(Debug)]
+enum Sealed {
+    Whole(Arc<Block>),
+    Tombstones(Arc<Tombstones>),
+}
+
+impl Sealed {
+    fn block(&self) -> Arc<Block> {
+        match self {
+            Self::Whole(block) => Arc::clone(block),
+            Self::Tombstones(tombstones) => Arc::new(tombstones.block()),
+        }
+    }
+
+    fn bytes(&self) -> BlockBytes {
+        match self {
+            Self::Whole(block) => block.bytes().clone().into(),
+            Self::Tombstones(tombstones) => Arc::clone(tombstones).into(),
+        }
+    }
+
+    fn content_bytes(&self) -> usize {
+        match self {
+            Self::Whole(block) => block.content_bytes(),
+            Self::Tombstones(tombstones) => tombstones.encoded_len(),
+        }
+    }
 }
 
 impl std::fmt::Debug for History {
@@ -94,6 +128,7 @@ impl History {
     pub(crate) fn new(store: Arc<dyn CheckpointStore>, cache_bytes: usize, sequence: u64) -> Self {
         let parts = Parts {
             open: Vec::new(),
+            open_keys: Vec::new(),
             open_bytes: 0,
             open_dead: 0,
             newest: ChangeId::default(),
@@ -117,6 +152,17 @@ impl History {
 
     /// Appends a change, later than all before, and returns its position in its block.
     pub(crate) fn push(&self, record: Record) -> u8 {
+        self.append(record, None)
+    }
+
+    /// The same for the tombstone of this key of the index.
+    pub(crate) fn push_tombstone(&self, record: Record, key: &Arc<[u8]>) -> u8 {
+        // Watchers read the blocks of a small delete at once, and they take little memory.
+        let is_of_many = record.change.sub as usize >= BLOCK_RECORDS_MAX;
+        self.append(record, is_of_many.then(|| Arc::clone(key)))
+    }
+
+    fn append(&self, record: Record, deleted: Option<Arc<[u8]>>) -> u8 {
         let mut parts = self.parts_mut();
         let bytes = room_for(&record);
         if !parts.open.is_empty() && parts.open_bytes + bytes > BLOCK_BYTES_MAX {
@@ -125,6 +171,7 @@ impl History {
         let place = u8::try_from(parts.open.len()).expect("a block holds 16 records at most");
         parts.open_bytes += bytes;
         parts.open.push(record);
+        parts.open_keys.extend(deleted);
         if parts.open.len() == BLOCK_RECORDS_MAX || parts.open_bytes >= BLOCK_BYTES_MAX {
             parts.seal();
         }
@@ -242,9 +289,17 @@ impl History {
         }
         let block = self.read(id)?;
         if let Some(block) = &block {
-            self.cache().insert_missed(id, Arc::clone(block));
+            match access {
+                Access::Once => self.cache().insert(id, Arc::clone(block)),
+                _ => self.cache().insert_missed(id, Arc::clone(block)),
+            }
         }
         Ok(block)
+    }
+
+    /// Changes the most bytes of cached blocks.
+    pub(crate) fn limit_cache(&self, bytes: usize) {
+        self.cache().limit(bytes);
     }
 
     /// Reads a block from the store; `None` if it was freed.
@@ -306,8 +361,16 @@ impl Parts {
         if self.open.is_empty() {
             return;
         }
-        let slot = self.hold(Block::seal(&self.open), None);
+        let block = Block::seal(&self.open);
+        // The first changes of an entry have no key here, so these are consecutive changes of one entry.
+        let deleted = (self.open_keys.len() == self.open.len())
+            .then(|| Arc::new(Tombstones::new(&block, self.open_keys.as_slice().into())));
+        let slot = self.hold(block, None);
+        if let Some(tombstones) = deleted {
+            self.sealed.insert(slot.id.first, Sealed::Tombstones(tombstones));
+        }
         self.open.clear();
+        self.open_keys.clear();
         self.directory.push(slot.with_dead(dead));
     }
 
@@ -323,7 +386,7 @@ impl Parts {
         let slot = slot.with_hash_of(block.records());
         self.newest = block.records().iter().map(|it| it.change).fold(self.newest, Ord::max);
         self.sealed_bytes += block.content_bytes() as u64;
-        self.sealed.insert(id.first, Arc::new(block));
+        self.sealed.insert(id.first, Sealed::Whole(Arc::new(block)));
         slot
     }
 
@@ -338,7 +401,7 @@ impl Parts {
         };
         let id = self.directory.slots()[position].id;
         match self.sealed.get(&id.first) {
-            Some(block) => RecordLocation::Sealed(Arc::clone(block)),
+            Some(sealed) => RecordLocation::Sealed(sealed.block()),
             None => RecordLocation::Stored(id),
         }
     }
@@ -357,7 +420,7 @@ impl Parts {
         let next = slots.get(position + 1).map(|slot| slot.id.first).or(open);
         let id = slots[position].id;
         let piece = match self.sealed.get(&id.first) {
-            Some(block) => Piece::Sealed(Arc::clone(block)),
+            Some(sealed) => Piece::Sealed(sealed.block()),
             None => Piece::Stored(id),
         };
         Some((piece, next))

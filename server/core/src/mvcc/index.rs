@@ -65,6 +65,26 @@ impl Version {
     }
 }
 
+/// A point in history: after so many changes of a revision. An operation of a transaction reads at such a point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Moment {
+    pub(crate) revision: Revision,
+    pub(crate) changes: u32,
+}
+
+impl From<Revision> for Moment {
+    /// The end of a revision.
+    fn from(revision: Revision) -> Self {
+        Self { revision, changes: u32::MAX }
+    }
+}
+
+impl Moment {
+    fn sees(self, version: Version) -> bool {
+        (version.main(), version.sub) < (self.revision, self.changes)
+    }
+}
+
 /// Data of a key's newest put; all zero if the newest change is a tombstone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Latest {
@@ -78,8 +98,17 @@ pub(crate) struct Latest {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyEntry {
     newest: Version,
-    latest: Latest,
-    older: ThinVec<Version>,
+    past: Past,
+}
+
+#[derive(Clone, Debug)]
+enum Past {
+    Any {
+        latest: Latest,
+        older: ThinVec<Version>,
+    },
+    /// The only change before a tombstone. So a delete of a million keys allocates nothing here.
+    BeforeTombstone([Version; 1]),
 }
 
 /// A live key in a page of the index.
@@ -94,13 +123,28 @@ pub(crate) struct LiveKey {
 const _: () = assert!(size_of::<KeyEntry>() <= 56, "56 keys and entries are to fit into 4 KiB");
 
 impl KeyEntry {
-    /// The newest change at or below that revision; it can be a tombstone.
-    pub(crate) fn at(&self, revision: Revision) -> Option<Version> {
-        if self.newest.main() <= revision {
+    /// The newest change at that moment; it can be a tombstone.
+    pub(crate) fn at(&self, moment: impl Into<Moment>) -> Option<Version> {
+        let moment = moment.into();
+        if moment.sees(self.newest) {
             return Some(self.newest);
         }
-        let after = self.older.partition_point(|version| version.main() <= revision);
-        Some(self.older[after.checked_sub(1)?])
+        let after = self.older().partition_point(|version| moment.sees(*version));
+        Some(self.older()[after.checked_sub(1)?])
+    }
+
+    fn older(&self) -> &[Version] {
+        match &self.past {
+            Past::Any { older, .. } => older,
+            Past::BeforeTombstone(older) => older,
+        }
+    }
+
+    fn latest(&self) -> Latest {
+        match self.past {
+            Past::Any { latest, .. } => latest,
+            Past::BeforeTombstone(_) => Latest::default(),
+        }
     }
 
     /// The change that a watcher gets as the previous one: the key one revision earlier, or `None` if this change
@@ -111,8 +155,8 @@ impl KeyEntry {
         let creates = if self.newest.change() < change {
             Some(self.newest)
         } else {
-            let after = self.older.partition_point(|version| version.change() < change);
-            after.checked_sub(1).map(|last| self.older[last])
+            let after = self.older().partition_point(|version| version.change() < change);
+            after.checked_sub(1).map(|last| self.older()[last])
         };
         let creates = creates.is_none_or(|version| version.is_tombstone());
         (!at.is_tombstone() && !creates).then(|| at.change())
@@ -120,11 +164,11 @@ impl KeyEntry {
 
     /// The newest put, if the key is live.
     pub(crate) fn live(&self) -> Option<(Version, Latest)> {
-        (!self.newest.is_tombstone()).then_some((self.newest, self.latest))
+        (!self.newest.is_tombstone()).then(|| (self.newest, self.latest()))
     }
 
     pub(crate) fn versions(&self) -> impl DoubleEndedIterator<Item = Version> {
-        self.older.iter().copied().chain([self.newest])
+        self.older().iter().copied().chain([self.newest])
     }
 
     /// The puts that a compaction at this mark keeps, each with the revision that superseded it. The result does not
@@ -139,9 +183,9 @@ impl KeyEntry {
         })
     }
 
-    fn live_at(&self, revision: Revision) -> Option<(Version, Option<Latest>)> {
-        let version = self.at(revision)?;
-        let latest = (version == self.newest).then_some(self.latest);
+    fn live_at(&self, moment: Moment) -> Option<(Version, Option<Latest>)> {
+        let version = self.at(moment)?;
+        let latest = (version == self.newest).then(|| self.latest());
         (!version.is_tombstone()).then_some((version, latest))
     }
 }
@@ -211,8 +255,8 @@ impl KeyIndex {
         self.live_keys += u64::from(!version.is_tombstone());
         self.live_key_bytes += u64::from(!version.is_tombstone()) * key.len() as u64;
         self.newest = self.newest.max(version.main());
-        let entry = KeyEntry { newest: version, latest, older: ThinVec::new() };
-        let replaced = self.keys.insert(key, entry, |old, new| old.push(new.newest, new.latest));
+        let entry = KeyEntry { newest: version, past: Past::Any { latest, older: ThinVec::new() } };
+        let replaced = self.keys.insert(key, entry, |old, new| old.push(new.newest, latest));
         if let Some((newest, latest)) = replaced {
             self.hash = self.hash.wrapping_sub(latest.row_hash);
             self.live_keys -= u64::from(!newest.is_tombstone());
@@ -220,15 +264,15 @@ impl KeyIndex {
         }
     }
 
-    /// Whether a reader at this revision sees the newest change of every key.
-    pub(crate) fn is_newest(&self, revision: Revision) -> bool {
-        revision >= self.newest
+    /// Whether a reader at this moment sees the newest change of every key.
+    pub(crate) fn is_newest(&self, moment: Moment) -> bool {
+        (moment.revision, moment.changes) >= (self.newest, u32::MAX)
     }
 
-    /// The number of keys in the range that are live at that revision, if it is known without visiting them: at the
+    /// The number of keys in the range that are live at that moment, if it is known without visiting them: at the
     /// latest revision only.
-    pub(crate) fn live_count(&self, range: &KeyRange, revision: Revision) -> Option<u64> {
-        if !self.is_newest(revision) {
+    pub(crate) fn live_count(&self, range: &KeyRange, moment: Moment) -> Option<u64> {
+        if !self.is_newest(moment) {
             return None;
         }
         if range.is_empty() {
@@ -283,17 +327,17 @@ impl KeyIndex {
         None
     }
 
-    /// Visits a page of the keys that are live at that revision.
+    /// Visits a page of the keys that are live at that moment.
     pub(crate) fn live_page(
         &self,
         range: &KeyRange,
         after: Option<&[u8]>,
         keys_max: usize,
-        revision: Revision,
+        moment: Moment,
         mut visit: impl FnMut(LiveKey),
     ) -> Option<Arc<[u8]>> {
-        self.page(range, after, keys_max, self.is_newest(revision), |key, entry| {
-            if let Some((version, latest)) = entry.live_at(revision) {
+        self.page(range, after, keys_max, self.is_newest(moment), |key, entry| {
+            if let Some((version, latest)) = entry.live_at(moment) {
                 visit(LiveKey { key: Arc::clone(key), version, latest });
             }
         })
@@ -302,7 +346,7 @@ impl KeyIndex {
     /// The key, if it is live at that revision.
     pub(crate) fn live_key(&self, key: &[u8], revision: Revision) -> Option<LiveKey> {
         let (key, entry) = self.keys.get(key)?;
-        let (version, latest) = entry.live_at(revision)?;
+        let (version, latest) = entry.live_at(revision.into())?;
         Some(LiveKey { key: Arc::clone(key), version, latest })
     }
 
@@ -336,18 +380,37 @@ impl KeyEntry {
     /// Adds the newest change and returns the one that it replaces.
     fn push(&mut self, version: Version, latest: Latest) -> (Version, Latest) {
         assert!(self.newest.change() < version.change(), "a key's changes are appended in order");
-        if self.older.len() == self.older.capacity() {
-            // Most keys have few versions, and all keys together may have millions: doubling would waste much.
-            self.older.reserve_exact(1 + self.older.len() / 4);
+        let replaced = (std::mem::replace(&mut self.newest, version), self.latest());
+        self.past = if version.is_tombstone() && self.older().is_empty() {
+            Past::BeforeTombstone([replaced.0])
+        } else {
+            let mut older = self.take_older();
+            if older.len() == older.capacity() {
+                // Most keys have few versions, and all keys together may have millions: doubling would waste much.
+                older.reserve_exact(1 + older.len() / 4);
+            }
+            older.push(replaced.0);
+            Past::Any { latest, older }
+        };
+        replaced
+    }
+
+    /// Leaves only the newest change.
+    fn take_older(&mut self) -> ThinVec<Version> {
+        let only_newest = Past::Any { latest: self.latest(), older: ThinVec::new() };
+        match std::mem::replace(&mut self.past, only_newest) {
+            Past::Any { older, .. } => older,
+            Past::BeforeTombstone(older) => older.into(),
         }
-        self.older.push(self.newest);
-        (std::mem::replace(&mut self.newest, version), std::mem::replace(&mut self.latest, latest))
     }
 
     fn relocate(&mut self, change: ChangeId, place: u8) -> bool {
-        let older = self.older.binary_search_by_key(&change, |version| version.change());
-        let version = match older {
-            Ok(at) => &mut self.older[at],
+        let older: &mut [Version] = match &mut self.past {
+            Past::Any { older, .. } => older,
+            Past::BeforeTombstone(older) => older,
+        };
+        let version = match older.binary_search_by_key(&change, |version| version.change()) {
+            Ok(at) => &mut older[at],
             Err(_) if self.newest.change() == change => &mut self.newest,
             Err(_) => return false,
         };
@@ -357,8 +420,8 @@ impl KeyEntry {
 
     /// Whether a compaction at this mark can remove a change.
     fn reaches(&self, compacted: Revision) -> bool {
-        let oldest = self.older.first().unwrap_or(&self.newest);
-        oldest.main() <= compacted && (!self.older.is_empty() || oldest.is_tombstone())
+        let oldest = self.older().first().unwrap_or(&self.newest);
+        oldest.main() <= compacted && (!self.older().is_empty() || oldest.is_tombstone())
     }
 
     /// Keeps all changes after the mark, and the newest one at or below it. If that is a tombstone, it is kept only at
@@ -366,7 +429,7 @@ impl KeyEntry {
     fn compact(&mut self, compacted: Revision, dropped: &mut Vec<Version>) -> bool {
         let gone = |version: Version| version.is_tombstone() && version.main() < compacted;
         if self.newest.main() <= compacted {
-            dropped.extend(std::mem::take(&mut self.older));
+            dropped.extend(self.take_older());
             if gone(self.newest) {
                 dropped.push(self.newest);
                 return true;
@@ -374,14 +437,16 @@ impl KeyEntry {
             return false;
         }
         let Some(kept) =
-            self.older.partition_point(|version| version.main() <= compacted).checked_sub(1)
+            self.older().partition_point(|version| version.main() <= compacted).checked_sub(1)
         else {
             return false;
         };
-        let dead = kept + usize::from(gone(self.older[kept]) || active(Mutant::CompactionTooFar));
+        let dead = kept + usize::from(gone(self.older()[kept]) || active(Mutant::CompactionTooFar));
         if dead > 0 {
-            dropped.extend(self.older.drain(..dead));
-            self.older.shrink_to_fit();
+            let mut older = self.take_older();
+            dropped.extend(older.drain(..dead));
+            older.shrink_to_fit();
+            self.past = Past::Any { latest: self.latest(), older };
         }
         false
     }

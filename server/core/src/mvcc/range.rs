@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::index::LiveKey;
+use super::index::{LiveKey, Moment};
 use super::read::{Reader, Step, key_value};
 use super::record::Record;
 use crate::command::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
@@ -74,7 +74,9 @@ impl Reader<'_> {
         count: Count,
     ) -> Result<Result<RangeAnswer, Rejection>, ReadError> {
         match self.resolve(query.revision) {
-            Ok(at) => Ok(Ok(self.fetch(&self.select(query, at, count, Price::DECODED)?)?)),
+            Ok(at) => {
+                Ok(Ok(self.fetch(&self.select(query, at.into(), count, Price::DECODED)?)?))
+            }
             Err(rejection) => Ok(Err(rejection)),
         }
     }
@@ -83,7 +85,7 @@ impl Reader<'_> {
     pub(crate) fn select(
         &self,
         query: &RangeQuery,
-        at: Revision,
+        at: Moment,
         count: Count,
         price: Price,
     ) -> Result<Selected, ReadError> {
@@ -103,7 +105,7 @@ impl Reader<'_> {
     pub(crate) fn in_key_order(
         &self,
         query: &RangeQuery,
-        at: Revision,
+        at: Moment,
         count: Count,
         mut visit: impl FnMut(LiveKey) -> Result<(), ReadError>,
     ) -> Result<(bool, i64), ReadError> {
@@ -123,7 +125,7 @@ impl Reader<'_> {
     fn select_sorted(
         &self,
         query: &RangeQuery,
-        at: Revision,
+        at: Moment,
         count: Count,
         price: Price,
     ) -> Result<Selected, ReadError> {
@@ -164,12 +166,11 @@ impl Reader<'_> {
 
     /// Sorts, and cuts to the limit.
     fn sort(&self, candidates: &mut Vec<Candidate>, query: &RangeQuery) -> Result<(), ReadError> {
-        let mut bytes = size_of_val(candidates.as_slice()) as u64;
+        if query.sort_target == SortTarget::Value {
+            let values: u64 = candidates.iter().map(|it| it.found.version.bytes()).sum();
+            self.charge(Meter::sort, size_of_val(candidates.as_slice()) as u64 + values)?;
+        }
         for Candidate { found, field } in candidates.iter_mut() {
-            if query.sort_target == SortTarget::Value {
-                bytes += found.version.bytes();
-                self.charge(Meter::sort, bytes)?;
-            }
             if field.is_none() {
                 *field = Some(match query.sort_target {
                     SortTarget::Key => Field::Key(Arc::clone(&found.key)),
@@ -193,7 +194,7 @@ impl Reader<'_> {
     fn matching(
         &self,
         query: &RangeQuery,
-        at: Revision,
+        at: Moment,
         count: Count,
         mut visit: impl FnMut(LiveKey) -> Step,
     ) -> Result<i64, ReadError> {

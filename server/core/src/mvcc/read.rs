@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Shared;
 use super::history::Access;
-use super::index::{Latest, LiveKey};
+use super::index::{Latest, LiveKey, Moment};
 use super::record::Record;
 use crate::event::KeyValue;
 use crate::ids::{ChangeId, Revision};
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
 
     /// Whether no key has changed after this reader's revision.
     pub(crate) fn sees_newest(&self) -> bool {
-        self.shared.read().index.is_newest(self.revision)
+        self.shared.read().index.is_newest(self.revision.into())
     }
 
     /// Counts a cost, if the read has limits.
@@ -102,19 +102,19 @@ impl<'a> Reader<'a> {
         }
         self.ahead.set(READ_KEYS_AHEAD);
         let is_wanted = self.caller.is_none_or(|caller| caller.strong_count() > 0);
-        if self.access == Access::Disk && is_wanted { Ok(()) } else { Err(ReadError::Miss) }
+        if self.access != Access::Memory && is_wanted { Ok(()) } else { Err(ReadError::Miss) }
     }
 
-    /// Visits the keys of a range that are live at that revision, in order, and after the key `after` if there is one.
+    /// Visits the keys of a range that are live at that moment, in order, and after the key `after` if there is one.
     pub(crate) fn walk(
         &self,
         range: &KeyRange,
-        at: Revision,
+        at: impl Into<Moment>,
         mut after: Option<Arc<[u8]>>,
         mut visit: impl FnMut(LiveKey) -> Step,
     ) -> Result<(), ReadError> {
         let mut keys_max = if matches!(range, KeyRange::Key(_)) { 1 } else { FIRST_PAGE_KEYS };
-        let mut page = Vec::new();
+        let (at, mut page) = (at.into(), Vec::new());
         loop {
             self.looked_at(keys_max)?;
             let take = |found| page.push(found);

@@ -165,6 +165,14 @@ pub(crate) fn write_wire(bytes: &mut Vec<u8>, kv: &KeyValue) {
     put_number(bytes, LEASE, kv.lease.0);
 }
 
+/// Testing only: reads a key's wire form.
+#[cfg(feature = "testing")]
+pub(crate) fn read_wire(bytes: &Bytes) -> Result<KeyValue, DecodeError> {
+    let (Fields { key, create_revision, version, value, lease }, mod_revision) = decode(bytes)?;
+    let (key, value) = (bytes.slice(key), bytes.slice(value));
+    Ok(KeyValue { key, create_revision, mod_revision, version, value, lease })
+}
+
 /// Bytes of a key's wire form.
 pub(crate) fn wire_len(kv: &KeyValue) -> usize {
     let bytes = |value: &Bytes| match value.len() {

@@ -9,14 +9,14 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 pub use self::overlap::check_overlap;
-use super::answer::{Answers, Effect, Op};
+use super::answer::Op;
 use super::index::LiveKey;
 use super::read::Reader;
 use super::write::{check_put_ignores, check_put_key, check_put_lease};
 use crate::command::{Compare, CompareOperator, CompareTarget, Txn, TxnOp};
 use crate::ids::{LeaseId, Revision};
 use crate::meter::Meter;
-use crate::outcome::{Fatal, OpAnswer, ReadError, Rejection, TxnAnswer};
+use crate::outcome::{OpAnswer, ReadError, Rejection, TxnAnswer};
 
 /// What a transaction will do.
 #[derive(Debug)]
@@ -64,12 +64,11 @@ pub(crate) fn plan<'t>(
     reader: &Reader<'_>,
     txn: &'t Txn,
 ) -> Result<Result<Plan<'t>, Rejection>, ReadError> {
-    let (mut ops, mut compares) = (Vec::new(), 0);
-    let path = decide(reader, txn, &mut ops, &mut compares)?;
-    if let Err(rejection) = check(reader, &ops) {
+    let plan = choose(reader, txn)?;
+    if let Err(rejection) = check(reader, &plan.ops) {
         return Ok(Err(rejection));
     }
-    for op in &ops {
+    for op in &plan.ops {
         // Such a put has a few bytes in the request, and copies a whole value.
         if let Op::Put(put) = op
             && put.ignore_value
@@ -78,7 +77,14 @@ pub(crate) fn plan<'t>(
             reader.charge(Meter::work, found.version.bytes())?;
         }
     }
-    Ok(Ok(Plan { ops, compares, path }))
+    Ok(Ok(plan))
+}
+
+/// Only evaluates the comparisons. Unlike the checks, they give the same result later, because they ignore leases.
+pub(crate) fn choose<'t>(reader: &Reader<'_>, txn: &'t Txn) -> Result<Plan<'t>, ReadError> {
+    let (mut ops, mut compares) = (Vec::new(), 0);
+    let path = decide(reader, txn, &mut ops, &mut compares)?;
+    Ok(Plan { ops, compares, path })
 }
 
 fn decide<'t>(
@@ -133,20 +139,6 @@ fn check_revision(reader: &Reader<'_>, revision: Option<Revision>) -> Result<(),
         return Err(Rejection::Compacted);
     }
     reader.resolve(revision).map(|_| ())
-}
-
-/// Executes a transaction that only reads.
-pub(crate) fn read(reader: &Reader<'_>, plan: &Plan<'_>) -> Result<TxnAnswer, ReadError> {
-    let mut answers = Answers::default();
-    for op in &plan.ops {
-        if !matches!(op, Op::Range(_)) {
-            let broken = "a transaction that writes was asked of a View";
-            return Err(Fatal::Invariant(broken.into()).into());
-        }
-        answers.select(reader, *op)?;
-    }
-    let effects = std::iter::repeat(Effect { revision: reader.revision, deleted: 0 });
-    Ok(plan.answer(answers.read(reader, &plan.ops, effects)?, reader.revision))
 }
 
 /// Whether a comparison holds for every key of its range.

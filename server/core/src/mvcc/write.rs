@@ -99,7 +99,7 @@ impl<'a> Writing<'a> {
                 range,
                 after.as_deref(),
                 INDEX_PAGE_KEYS,
-                self.revision(),
+                self.revision().into(),
                 |found| page.push(found),
             );
             for found in page.drain(..) {
@@ -145,7 +145,7 @@ impl<'a> Writing<'a> {
         let change = self.next_change();
         let record = Record::tombstone(change, &found.key);
         self.history_hash = record.chained(self.history_hash);
-        let place = self.shared.history.push(record.clone());
+        let place = self.shared.history.push_tombstone(record.clone(), &found.key);
         let version = Version::new(change, place, true, record.bytes.len());
         let lease = found.latest.unwrap_or_default().lease;
         {

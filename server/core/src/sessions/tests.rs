@@ -19,6 +19,7 @@ fn answer(at: u64, large: bool) -> Bytes {
     crate::codec::encode_outcome(&Applied {
         log_id: LogId { index: Index(at), ..LogId::default() },
         revision: Revision(at.cast_signed()),
+        revision_before: None,
         repeated: false,
         outcome: Ok(if large { many } else { Response::LeaseRevoke }),
         events: Vec::new(),

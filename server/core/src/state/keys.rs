@@ -59,11 +59,11 @@ impl State {
         {
             return Ok(rejection.into());
         }
-        self.run(&[Op::Put(put)], wanted, single)
+        self.run(&[Op::Put(put)], wanted, Response::of_single)
     }
 
     pub(super) fn delete(&mut self, delete: &DeleteRange, wanted: Wanted) -> Result<Done, Fatal> {
-        self.run(&[Op::DeleteRange(delete)], wanted, single)
+        self.run(&[Op::DeleteRange(delete)], wanted, Response::of_single)
     }
 
     pub(super) fn txn(&mut self, txn: &Txn, wanted: Wanted) -> Result<Done, Fatal> {
@@ -159,15 +159,6 @@ impl State {
             self.count_written(changes);
         }
         Done { events: written.events, changed: written.changed, ..Done::nothing(response) }
-    }
-}
-
-/// The response to a put or a delete outside a transaction.
-fn single(mut answers: Vec<OpAnswer>, _revision: Revision) -> Response {
-    match answers.pop() {
-        Some(OpAnswer::Put(answer, _)) => Response::Put(answer),
-        Some(OpAnswer::DeleteRange(answer, _)) => Response::DeleteRange(answer),
-        Some(OpAnswer::Range(..) | OpAnswer::Txn(_)) | None => Response::None,
     }
 }
 

@@ -39,7 +39,7 @@ impl State {
         };
         let mut writing = self.writing();
         let left = usize::from(active(Mutant::LeaseLeavesKey) && lease.keys.len() > 1);
-        lease.keys.iter().skip(left).for_each(|key| writing.delete_key(key));
+        lease.keys.into_iter().skip(left).for_each(|key| writing.delete_key(&key));
         let written = Written::by(writing);
         self.rows.replace(Table::Lease, lease_row(id), Some(encode_lease(lease.terms)), None);
         let leases = vec![LeaseChange::Ended { id }];

@@ -1,5 +1,5 @@
 //! Tells what the state machine would do with a proposal, so that a request that it would refuse stays out of the log,
-//! and the memory for an answer can be reserved before the write happens.
+//! and the cost of a write is known before it takes its turn.
 //!
 //! This decides nothing for good: other entries can come first, and the state machine checks again.
 
@@ -14,14 +14,16 @@ use crate::admission::{
 use crate::auth::{Auth, AuthError, Need};
 use crate::command::{Actor, Command, Proposal};
 use crate::ids::{LeaseId, LogId};
-use crate::limits::{REQUEST_ANSWER_MEMORY_MAX, TOMBSTONE_BYTES};
+use crate::limits::{ANSWER_BYTES_MAX, REQUEST_ANSWER_MEMORY_MAX, TOMBSTONE_BYTES};
 use crate::meter::{Cost, Meter};
 use crate::mutants::{Mutant, active};
-use crate::mvcc::answer::{Answers, Op, read_ahead};
+use crate::mvcc::answer::{Op, read_ahead};
+use crate::mvcc::encoded::Tag;
 use crate::mvcc::read::Reader;
 use crate::mvcc::write::check_put;
 use crate::mvcc::{compact, txn};
 use crate::outcome::{Applied, Rejection};
+use crate::query::QueryResult;
 use crate::range::KeyRange;
 
 impl View {
@@ -41,7 +43,7 @@ impl View {
         let admit = |ops: &[Op<'_>]| {
             let writer = self.quotas().of_user(self.auth(), proposal.actor.as_ref());
             match check_quotas(&reader, self.quotas(), writer, ops)? {
-                Ok(()) => self.weigh(&reader, ops, proposal).map(Ok),
+                Ok(()) => self.weigh(&reader, ops, proposal),
                 refused => Ok(refused),
             }
         };
@@ -53,7 +55,7 @@ impl View {
                 refused => refused,
             },
             Command::DeleteRange(delete) => {
-                Ok(self.weigh(&reader, &[Op::DeleteRange(delete)], proposal)?)
+                self.weigh(&reader, &[Op::DeleteRange(delete)], proposal)?
             }
             Command::Txn(txn) => match txn::plan(&reader, txn)? {
                 Ok(plan) => admit(&plan.ops)?,
@@ -144,8 +146,14 @@ impl View {
     ///
     /// An entry that needs a damaged value holds up all later ones, also the one that would declare the value lost. So
     /// the values that all members will need are read here first.
-    fn weigh(&self, reader: &Reader<'_>, ops: &[Op<'_>], of: &Proposal) -> Result<(), ReadError> {
-        ops.iter().try_for_each(|op| Answers::default().select(reader, *op))?;
+    fn weigh(&self, reader: &Reader<'_>, ops: &[Op<'_>], of: &Proposal) -> QueryResult<()> {
+        let mut bytes = 0;
+        for query in ops.iter().filter_map(|op| op.query()) {
+            match reader.range_encoded(&query, self.revision().into(), Tag::KVS, 0)? {
+                Ok(found) if bytes + found.bytes <= ANSWER_BYTES_MAX => bytes += found.bytes,
+                refused => return Ok(refused.and(Err(Rejection::AnswerTooLarge))),
+            }
+        }
         let within = |limit, of_answers| {
             let meter = Meter::new(limit);
             match read_ahead(&self.reader(reader.access).metered(&meter), ops, of_answers) {
@@ -155,6 +163,6 @@ impl View {
         };
         within(Cost::ANY, false)?;
         let remembered = Cost { answer: REQUEST_ANSWER_MEMORY_MAX, ..Cost::ANY };
-        of.request_id.map_or(Ok(()), |_| within(remembered, true))
+        of.request_id.map_or(Ok(()), |_| within(remembered, true)).map(Ok)
     }
 }

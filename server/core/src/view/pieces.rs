@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{Access, ReadError, View};
 use crate::command::RangeQuery;
-use crate::mvcc::encoded::{self, Large};
+use crate::mvcc::encoded::{self, Encoded, Large};
 use crate::mvcc::range::is_in_key_order;
 use crate::outcome::Fatal;
 
@@ -21,7 +21,7 @@ pub struct EncodedRange {
     pub count: i64,
 }
 
-/// The field `kvs` of etcd's `RangeResponse`, once for each key.
+/// The field of a response that has its keys, such as `kvs` of etcd's `RangeResponse`, once for each key.
 #[derive(Clone, Debug)]
 pub enum EncodedKvs {
     /// The keys follow [`EncodedKvs::ROOM`] bytes of free space for headers, so that the sender doesn't copy the keys.
@@ -33,6 +33,13 @@ pub enum EncodedKvs {
 impl EncodedKvs {
     /// Bytes of free space before the keys: enough for the header of a gRPC message and that of an answer.
     pub const ROOM: usize = encoded::ROOM;
+
+    pub(super) fn new(view: &View, query: &RangeQuery, kvs: Encoded) -> Self {
+        match kvs {
+            Encoded::Whole(kvs) => Self::Whole(kvs),
+            Encoded::Large(keys) => Self::InPieces(Box::new(KvPieces::new(view, query, keys))),
+        }
+    }
 }
 
 /// Keys of one View that are not read yet. It pins the View, so compaction frees nothing meanwhile.
@@ -47,7 +54,7 @@ pub struct KvPieces {
 }
 
 impl KvPieces {
-    pub(super) fn new(view: &View, query: &RangeQuery, mut left: Large) -> Self {
+    fn new(view: &View, query: &RangeQuery, mut left: Large) -> Self {
         left.sorted.reverse();
         // The caller's read, with its limits, ends before the pieces are read.
         let view = View::of(Arc::clone(&view.parts));
@@ -60,7 +67,12 @@ impl KvPieces {
         self.left.bytes
     }
 
-    /// Bytes of memory that the answer takes while it is sent in pieces of
+    /// Bytes of memory that the list of a sorted answer takes.
+    pub fn listed_bytes(&self) -> u64 {
+        size_of_val(self.left.sorted.as_slice()) as u64
+    }
+
+    /// Further bytes of memory that the answer takes while it is sent in pieces of
     /// [`ANSWER_PIECE_BYTES`](crate::limits::ANSWER_PIECE_BYTES).
     pub fn memory_bytes(&self) -> u64 {
         self.left.memory
@@ -95,7 +107,7 @@ impl KvPieces {
             }
         }
         let mut piece = Vec::with_capacity(usize::try_from(taken).unwrap_or_default());
-        reader.put_keys(&mut piece, &keys, query.keys_only)?;
+        reader.put_keys(&mut piece, self.left.tag, &keys, query.keys_only)?;
         self.left.sorted.truncate(self.left.sorted.len().saturating_sub(keys.len()));
         self.after = keys.pop().map(|last| last.key);
         let is_right = taken >= wanted && taken == piece.len() as u64;

@@ -5,4 +5,4 @@ mod matcher;
 mod wire;
 
 pub use self::matcher::Matcher;
-pub use self::wire::encode_event;
+pub use self::wire::{encode_event, event_len};

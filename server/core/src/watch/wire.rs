@@ -23,12 +23,8 @@ const DELETE: u8 = 1;
 /// Encodes an event, with the previous key if the watcher requested it.
 pub fn encode_event(event: &Event, prev: Option<&KeyValue>) -> Bytes {
     let is_delete = event.kind == EventKind::Delete;
-    let field = |kv: &KeyValue| {
-        let len = wire_len(kv);
-        1 + varint_len(len as u64) + len
-    };
-    let len = if is_delete { 2 } else { 0 } + field(&event.kv) + prev.map_or(0, field);
-    let mut bytes = Vec::with_capacity(1 + varint_len(len as u64) + len);
+    let len = content_len(event, prev.map(wire_len));
+    let mut bytes = Vec::with_capacity(field_len(len));
     bytes.push(EVENTS);
     put_varint(&mut bytes, len as u64);
     if is_delete {
@@ -39,6 +35,21 @@ pub fn encode_event(event: &Event, prev: Option<&KeyValue>) -> Bytes {
         write_field(&mut bytes, PREV_KV, prev);
     }
     Bytes::from(bytes)
+}
+
+/// The length of an encoded event whose previous key has so many bytes.
+pub fn event_len(event: &Event, prev_bytes: Option<u64>) -> u64 {
+    let prev_bytes = prev_bytes.map(|bytes| usize::try_from(bytes).unwrap_or_default());
+    field_len(content_len(event, prev_bytes)) as u64
+}
+
+fn content_len(event: &Event, prev_bytes: Option<usize>) -> usize {
+    let kind = if event.kind == EventKind::Delete { 2 } else { 0 };
+    kind + field_len(wire_len(&event.kv)) + prev_bytes.map_or(0, field_len)
+}
+
+fn field_len(content: usize) -> usize {
+    1 + varint_len(content as u64) + content
 }
 
 fn write_field(bytes: &mut Vec<u8>, tag: u8, kv: &KeyValue) {

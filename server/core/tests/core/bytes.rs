@@ -169,6 +169,7 @@ fn applied(outcome: Result<Response, Rejection>) -> Applied {
     Applied {
         log_id: common::log_id(2),
         revision: Revision(1),
+        revision_before: None,
         repeated: false,
         outcome,
         events: Vec::new(),

@@ -145,7 +145,7 @@ fn values_of_many_workloads_in_turn_take_the_space_of_what_is_new() {
     assert!(entries[..80].iter().all(|bytes| *bytes < OBJECT_BYTES * 2 / 3));
     assert!(entries[80..].iter().all(|bytes| *bytes < 200), "{entries:?}");
     let blocks = member.checkpoint().blocks;
-    assert!(blocks[80..].iter().all(|(_, block)| block.len() < 220));
+    assert!(blocks[80..].iter().all(|(_, block)| block.encoded_len() < 220));
     let view = member.state.view();
     assert!(view.live_bytes() > 400 * OBJECT_BYTES as u64, "quotas count plain bytes");
     assert!(view.stored_bytes() < view.live_bytes() / 3);
@@ -288,7 +288,8 @@ fn the_format_is_locked() {
         Some("\x010123456789".into()),
     );
     assert_eq!(checkpoint.rows, [row]);
-    let block: String = checkpoint.blocks[0].1.iter().map(|byte| format!("{byte:02x}")).collect();
+    let block: String =
+        checkpoint.blocks[0].1.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(
         block,
         "020200126c7f9b9e3f591c0a0a026b3110021802200101b817a4f668591128b52ffd60b80a3d0000000100b5ab5f80c807b1cd"

@@ -13,7 +13,7 @@ use kvd_core::command::{
 };
 use kvd_core::ids::{LeaseId, RequestId, Revision};
 use kvd_core::limits::{KEY_WORK, REQUEST_ANSWER_BYTES_MAX};
-use kvd_core::meter::{Cost, Meter, VISITS};
+use kvd_core::meter::{Cost, VISITS};
 use kvd_core::outcome::{Applied, Rejection};
 use kvd_core::range::KeyRange;
 use kvd_core::state::{Options, State};
@@ -321,20 +321,29 @@ fn every_answer_that_fits_is_remembered() {
 }
 
 proptest::proptest! {
-    /// A View foresees the refusals of the state machine, and the memory of answers without the request's own writes.
+    /// A View foresees the refusals of the state machine, and a later one can build its answers.
     #[test]
-    fn a_view_foresees_what_the_next_entry_does(
+    fn a_view_foresees_the_next_entry_and_answers_it_later(
         commands in proptest::collection::vec(common::command(), 1..60),
     ) {
         let mut state = State::open(Arc::new(MemStore::new()), Options::DEFAULT).unwrap();
         let from_clients = commands.into_iter().filter(|it| !matches!(it, Command::Publish(_)));
+        let mut written = Vec::new();
         for (index, command) in (1..).zip(from_clients) {
-            let (meter, proposal) = (Arc::new(Meter::new(Cost::ANY)), Proposal::internal(command.clone()));
-            let foreseen = state.publish().metered(&meter).foresee(&proposal, Access::Disk).unwrap();
-            let reads_own_writes = matches!(&command, Command::Txn(txn) if txn.puts());
-            let applied = state.apply(&common::entry(index, command), true).unwrap();
-            proptest::prop_assert!(reads_own_writes || applied.answer_bytes() <= meter.used().answer);
-            proptest::prop_assert_eq!(foreseen.err(), applied.outcome.err());
+            let view = state.publish();
+            let foreseen = view.foresee(&Proposal::internal(command.clone()), Access::Disk).unwrap();
+            let applied = state.apply(&common::entry(index, command.clone()), true).unwrap();
+            proptest::prop_assert_eq!(foreseen.err(), applied.outcome.clone().err());
+            if matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)) {
+                written.extend(applied.outcome.is_ok().then_some((view, command, applied)));
+            }
+        }
+        let newest = state.publish();
+        for (view, command, applied) in written {
+            let (view, before) = (newest.with_history_of(&view), applied.revision_before.unwrap());
+            let answer = view.written_answer(&command, before, Access::Disk).unwrap().unwrap();
+            proptest::prop_assert_eq!(answer.revision, applied.revision);
+            proptest::prop_assert_eq!(Ok(answer.decoded().unwrap()), applied.outcome);
         }
     }
 }

@@ -94,11 +94,12 @@ fn a_missing_part_is_found() {
 fn a_changed_bit_is_found() {
     let good = checkpoint();
     for (number, (_, bytes)) in good.blocks.iter().enumerate() {
+        let bytes = bytes.encode();
         for bit in (0..bytes.len() * 8).step_by(5) {
             let mut changed = bytes.to_vec();
             changed[bit / 8] ^= 1 << (bit % 8);
             let mut bad = good.clone();
-            bad.blocks[number].1 = Bytes::from(changed);
+            bad.blocks[number].1 = Bytes::from(changed).into();
             assert!(!opens(&bad), "block {number}, bit {bit}");
         }
     }

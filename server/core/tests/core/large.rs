@@ -87,6 +87,33 @@ fn read(view: &View, query: &RangeQuery) -> RangeAnswer {
     view.range(query, Access::Disk).expect("reads").expect("is accepted")
 }
 
+/// Their blocks are encoded only when they are read or stored.
+#[test]
+fn the_tombstones_of_a_large_delete_are_the_same_in_memory_and_in_the_store() {
+    let mut machine = Machine::filled();
+    let delete = DeleteRange { range: KeyRange::all(), prev_kv: false };
+    machine.apply(Command::DeleteRange(delete)).expect("is accepted");
+    let deleted = |machine: &Machine| {
+        let (view, mut keys) = (machine.state.view(), Vec::new());
+        let visit = &mut |event: kvd_core::event::Event| {
+            let previous = view.previous(&event, Access::Disk).expect("reads");
+            let encoded = kvd_core::watch::encode_event(&event, previous.as_ref());
+            let measured = kvd_core::watch::event_len(&event, view.previous_bytes(&event));
+            assert!(previous.is_some() && measured == encoded.len() as u64);
+            keys.push(event.kv.key);
+            std::ops::ControlFlow::Continue(())
+        };
+        view.scan(view.revision(), view.revision(), Access::Disk, visit)
+            .expect("reads")
+            .expect("is kept");
+        keys
+    };
+    assert!(deleted(&machine).into_iter().eq((0..KEYS).map(key)));
+    machine.checkpoint();
+    machine.reopen();
+    assert!(deleted(&machine).into_iter().eq((0..KEYS).map(key)));
+}
+
 #[test]
 fn ranges_go_over_pages() {
     let machine = Machine::filled();

@@ -49,7 +49,7 @@ pub(crate) fn sent(state: &mut State) -> Arc<MemStore> {
         match piece {
             Piece::Header { meta, .. } => header = Some(*meta),
             Piece::Row { table, id, row } => rows.push((table, id, Some(row))),
-            Piece::Block { id, block } => blocks.push((id, block)),
+            Piece::Block { id, block } => blocks.push((id, block.into())),
             Piece::End => {}
         }
     }

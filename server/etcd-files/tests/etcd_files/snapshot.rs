@@ -94,7 +94,7 @@ fn founded(
     for piece in stored {
         match piece {
             Piece::Row { table, id, row } => rows.push((table, id, Some(row))),
-            Piece::Block { id, block } => blocks.push((id, block)),
+            Piece::Block { id, block } => blocks.push((id, block.into())),
             other => panic!("{other:?} is not stored"),
         }
     }

@@ -5,12 +5,16 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_storage::space::{Contents, Removal};
 
 use super::ApplyWorker;
-use crate::limits::{MARK_BYTES, UNSEALED_MAX, UNSEALED_TRICKLE, UNSEALED_URGENT};
+use crate::limits::{
+    MARK_BYTES, UNSEALED_MAX, UNSEALED_NARROW, UNSEALED_URGENT, UNSEALED_WITHIN_BATCH_MAX,
+};
+use crate::memory::Use;
 
 impl ApplyWorker {
     /// So many quarters of the bytes of one checkpoint.
     pub(super) fn quarters(&self, quarters: u64) -> u64 {
-        self.volume.plan().checkpoint_bytes() / 4 * quarters
+        let of_memory = self.budgets.memory.bytes(Use::Unsaved) / UNSEALED_WITHIN_BATCH_MAX;
+        of_memory.min(self.volume.plan().checkpoint_bytes() / 4) * quarters
     }
 
     /// Whether more entries must wait for the checkpoint in flight.
@@ -19,20 +23,28 @@ impl ApplyWorker {
     }
 
     /// As changes pile up behind the checkpoint in flight, first ends its pauses, and then holds this member's clients back.
-    pub(super) fn heed_backlog(&self) {
-        if !self.checkpoint_in_flight {
-            return self.budgets.unsealed.set_narrow(false);
-        }
-        let backlog = self.state.unsealed_bytes();
+    pub(super) fn heed_backlog(&mut self) {
+        let backlog = if self.checkpoint_in_flight { self.state.unsealed_bytes() } else { 0 };
         if backlog >= self.quarters(UNSEALED_URGENT) {
             self.state.hurry_checkpoint();
         }
-        self.budgets.unsealed.set_narrow(backlog >= self.quarters(UNSEALED_TRICKLE));
+        let is_narrow = backlog >= self.quarters(UNSEALED_NARROW);
+        if std::mem::replace(&mut self.is_narrow, is_narrow) != is_narrow {
+            self.budgets.writes.set_narrow(is_narrow);
+        }
+    }
+
+    /// Has the cache of blocks follow the memory limit.
+    pub(super) fn heed_memory(&mut self) {
+        let bytes = self.budgets.memory.size(Use::BlockCache);
+        if std::mem::replace(&mut self.cache_bytes, bytes) != bytes {
+            self.state.limit_cache(bytes);
+        }
     }
 
     pub(super) fn is_checkpoint_due(&self) -> bool {
         let (applied, (_, members)) = (self.state.applied().index, self.state.membership());
-        self.state.unsealed_bytes().max(self.entry_bytes) >= self.volume.plan().checkpoint_bytes()
+        self.state.unsealed_bytes().max(self.entry_bytes) >= self.quarters(4)
             || self.rhythm.is_due(self.checkpointed_at, applied, members)
     }
 

@@ -14,7 +14,7 @@ use kvd_core::view::View;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::limits::FEED_BYTES_MAX;
+use crate::memory::{Memory, Use};
 
 /// Bytes that an event takes besides its key and value.
 const EVENT_OVERHEAD: usize = 160;
@@ -48,8 +48,9 @@ impl Changes {
 }
 
 /// The queue from the applier to the hub; clones share it.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Feed {
+    memory: Memory,
     shared: Arc<Shared>,
 }
 
@@ -77,6 +78,10 @@ impl Drop for Interest {
 }
 
 impl Feed {
+    pub(crate) fn new(memory: Memory) -> Self {
+        Self { memory, shared: Arc::default() }
+    }
+
     /// Keeps events from now on.
     pub(crate) fn interest(&self) -> Interest {
         self.shared.watching.fetch_add(1, Ordering::Relaxed);
@@ -99,7 +104,7 @@ impl Feed {
         let is_held = changes.is_some();
         let is_gap_after_gap =
             changes.is_none() && queue.slices.back().is_some_and(|last| last.changes.is_none());
-        if queue.bytes + bytes > FEED_BYTES_MAX && !queue.slices.is_empty() {
+        if queue.bytes + bytes > self.memory.size(Use::Feed) && !queue.slices.is_empty() {
             *queue = Queue::default();
             queue.slices.push_back(Slice { revision, changes: None });
         } else if is_gap_after_gap {
@@ -159,10 +164,10 @@ mod tests {
 
     #[tokio::test]
     async fn what_does_not_fit_is_told_as_a_gap() {
-        let feed = Feed::default();
+        let feed = Feed::new(Memory::ample());
         let _watching = feed.interest();
-        feed.push(Revision(2), changes(2, FEED_BYTES_MAX / 2));
-        feed.push(Revision(3), changes(3, FEED_BYTES_MAX / 2));
+        feed.push(Revision(2), changes(2, Memory::ample().size(Use::Feed) / 2));
+        feed.push(Revision(3), changes(3, Memory::ample().size(Use::Feed) / 2));
         feed.push(Revision(4), changes(4, 1));
         let gap = feed.next().await;
         assert!(gap.changes.is_none() && gap.revision == Revision(3));
@@ -173,15 +178,15 @@ mod tests {
 
     #[tokio::test]
     async fn one_slice_always_fits() {
-        let feed = Feed::default();
+        let feed = Feed::new(Memory::ample());
         let _watching = feed.interest();
-        feed.push(Revision(2), changes(2, 2 * FEED_BYTES_MAX));
+        feed.push(Revision(2), changes(2, 2 * Memory::ample().size(Use::Feed)));
         assert!(feed.next().await.changes.is_some());
     }
 
     #[tokio::test]
     async fn gaps_come_as_one() {
-        let feed = Feed::default();
+        let feed = Feed::new(Memory::ample());
         for revision in 2..100 {
             feed.push(Revision(revision), None);
         }

@@ -18,6 +18,7 @@ mod rhythm;
 pub(crate) mod state_samples;
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use kvd_core::checkpoint::{Checkpoint, Meta};
 use kvd_core::command::Entry;
 use kvd_core::event::Event;
 use kvd_core::ids::{Index, Revision};
-use kvd_core::limits::COMPACT_STEP_KEYS;
+use kvd_core::limits::{COMPACT_STEP_KEYS, READ_KEYS_AHEAD};
 use kvd_core::meter::Cost;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::{Applied, Fatal, Hold};
@@ -48,8 +49,7 @@ use crate::budget::Budgets;
 use crate::damage::Damage;
 use crate::health::disk::Stopwatch;
 use crate::limits::{
-    APPLY_SLICE_ENTRIES, BRIEF_ANSWER_BYTES, ENTRY_BYTES_MIN, SPARE_ANSWER_KEYS,
-    UNSEALED_WITHIN_BATCH_MAX,
+    APPLY_SLICE_ENTRIES, BRIEF_ANSWER_BYTES, ENTRY_BYTES_MIN, UNSEALED_WITHIN_BATCH_MAX,
 };
 use crate::threads::{Threads, Worker, drop_aside, serve_queue};
 
@@ -62,7 +62,7 @@ pub(crate) enum Reply {
     Proposer(Box<dyn FnOnce(Applied) + Send>),
     /// This member forwarded the entry. It needs this answer only if the leader's does not arrive.
     Spare(Box<dyn FnOnce(Applied) + Send>),
-    /// As one of these, but the answer would need a damaged value. The client learns only that the entry was applied.
+    /// As one of these, but the answer would need a damaged value. So the entry is applied without one.
     Bare(Box<Self>),
 }
 
@@ -206,10 +206,10 @@ impl Applier {
         let published = Published::new(state.publish());
         leases.load(&published.view());
         let (queue, work) = mpsc::channel(QUEUE);
-        let (feed, pins) = (Feed::default(), Pins::default());
+        let (feed, pins) = (Feed::new(budgets.memory.clone()), Pins::default());
         #[cfg(any(test, feature = "testing"))]
         let forge = forge::Forge::default();
-        let worker = ApplyWorker {
+        let mut worker = ApplyWorker {
             threads,
             rhythm,
             checkpointed_at: state.applied().index,
@@ -221,6 +221,8 @@ impl Applier {
             send_checkpoint,
             generation: 0,
             checkpoint_in_flight: false,
+            is_narrow: false,
+            cache_bytes: 0,
             held: None,
             compaction_blocked: false,
             void: false,
@@ -235,6 +237,7 @@ impl Applier {
             forge: forge.clone(),
         };
         worker.note_stored();
+        worker.heed_memory();
         let worker = Arc::new(Mutex::new(worker));
         serve_queue(threads, "apply", work, Arc::clone(&worker));
         Self {
@@ -269,6 +272,10 @@ struct ApplyWorker {
     generation: u64,
     /// Only one checkpoint is in flight: the next is cut when this one is durable.
     checkpoint_in_flight: bool,
+    /// Whether this member's clients write through a narrow window, because that checkpoint is overdue.
+    is_narrow: bool,
+    /// The limit that the state's cache has; zero before the first.
+    cache_bytes: usize,
     /// openraft's batch that is reported as applied only once the checkpoint in flight is durable: until then openraft
     /// sends no more. Usually no entry is left of it, and its proposers already have their answers.
     held: Option<(Committed, Reported)>,
@@ -295,6 +302,7 @@ impl Worker<Work> for ApplyWorker {
             return;
         }
         self.compaction_blocked = false;
+        self.heed_memory();
         match work {
             Work::Entries(entries, done) => self.apply_batch(entries, done),
             Work::Checkpoint(done) => {
@@ -309,7 +317,7 @@ impl Worker<Work> for ApplyWorker {
                 );
                 self.state.checkpointed(&meta);
                 self.checkpoint_in_flight = false;
-                if self.held.is_some() || self.budgets.unsealed.is_narrow() {
+                if self.held.is_some() || self.is_narrow {
                     self.checkpoint();
                 }
                 self.go_on();
@@ -340,6 +348,7 @@ impl Worker<Work> for ApplyWorker {
                 self.generation = generation;
                 self.checkpointed_at = self.state.applied().index;
                 self.checkpoint_in_flight = false;
+                self.state.limit_cache(self.cache_bytes);
                 self.note_stored();
                 let view = self.state.publish();
                 let revision = view.revision();
@@ -413,21 +422,22 @@ impl ApplyWorker {
         }
     }
 
-    /// Applies an entry. An answer is built only if a client waits for it, and only within the memory that is free.
+    /// Applies an entry. An answer is built only if a client waits for it, and only if it is small and the memory is free.
+    /// Otherwise the client's member builds it from history.
     fn apply_one(&mut self, entry: &Entry, reply: Option<&Reply>) -> Result<Applied, ReadError> {
+        let Budgets { committed, all_build_answers, .. } = &*self.budgets;
         let limit = match reply {
             None => return self.state.apply_within(entry, None),
-            // Twice the proposer's limits, because the state may have grown since.
-            Some(Reply::Proposer(_)) => {
-                Cost { keys: 2 * Cost::TXN.keys, work: 2 * Cost::TXN.work, ..Cost::ANY }
-            }
             Some(Reply::Bare(_)) => return self.state.apply_within(entry, Some(Cost::default())),
-            Some(Reply::Spare(_)) => {
-                Cost { keys: SPARE_ANSWER_KEYS, ..Cost::TXN }.with_memory(BRIEF_ANSWER_BYTES)
+            // Twice the proposer's limits, because the state may have grown since.
+            Some(Reply::Proposer(_)) if !all_build_answers.load(Ordering::Relaxed) => {
+                let limit =
+                    Cost { keys: 2 * Cost::TXN.keys, work: 2 * Cost::TXN.work, ..Cost::ANY };
+                limit.with_memory(self.budgets.answer_bytes_max())
             }
+            Some(_) => Cost { keys: READ_KEYS_AHEAD as u64, ..Cost::TXN }
+                .with_memory(committed.free_bytes().min(BRIEF_ANSWER_BYTES)),
         };
-        let committed = &self.budgets.committed;
-        let limit = limit.with_memory(committed.free_bytes());
         let mut applied = self.state.apply_within(entry, Some(limit))?;
         match committed.try_take(applied.answer_bytes()) {
             Some(share) if share.bytes() == 0 => {}

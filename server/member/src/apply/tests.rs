@@ -16,7 +16,7 @@ use kvd_core::state::Options;
 
 use super::*;
 use crate::limits::STATE_SAMPLES_KEPT;
-use crate::limits::{UNSEALED_MAX, UNSEALED_TRICKLE, UNSEALED_URGENT};
+use crate::limits::{UNSEALED_MAX, UNSEALED_NARROW, UNSEALED_URGENT};
 
 struct Scene {
     applier: Applier,
@@ -190,8 +190,9 @@ async fn a_slow_checkpoint_is_hurried_before_writes_must_wait_for_it() {
         scene.applier.apply(vec![large_entry(megabytes)]).await.unwrap();
         let is_urgent = megabytes << 20 >= quarters(UNSEALED_URGENT);
         assert_eq!(scene.store.hurried(), is_urgent.then_some(1), "{megabytes} MiB");
-        let is_overdue = megabytes << 20 >= quarters(UNSEALED_TRICKLE);
-        assert_eq!(scene.budgets.unsealed.is_narrow(), is_overdue, "{megabytes} MiB");
+        let is_overdue = megabytes << 20 >= quarters(UNSEALED_NARROW);
+        let large = crate::fair::Demand { flow: crate::fair::Flow::default(), cost: 1 << 20 };
+        assert_eq!(scene.budgets.writes.try_enter(large).is_none(), is_overdue, "{megabytes} MiB");
     }
     assert_eq!(scene.store.hurried(), Some(1));
 }

@@ -57,7 +57,7 @@ impl Demand {
     pub(crate) const OWN: Self = Self { flow: Flow::OWN, cost: 0 };
 }
 
-/// FNV-1a, which is the same on all members and in all releases.
+/// FNV-1a, which is the same in every run of the simulator.
 fn hash(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)

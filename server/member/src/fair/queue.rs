@@ -1,7 +1,8 @@
-//! The order of turns: start-time fair queueing, on one level each for users, their connections, and kinds of keys.
+//! The order of turns: weighted fair queueing, on one level each for users, their connections, and kinds of keys.
 //!
-//! Each branch of a level has a start, which grows by the cost of all that the branch was served. The waiting branch with
-//! the lowest start is next. A branch that had nothing waiting starts at the level's clock, so it cannot save up turns.
+//! Each branch of a level has a start, which grows by the cost of all that the branch was served. The waiting branch whose
+//! next item would finish first is next, so a cheap request overtakes a thousand expensive ones that came just before it.
+//! A branch that had nothing waiting starts at the level's clock, so it cannot save up turns.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -47,11 +48,12 @@ struct Level<T> {
     placed: u64,
 }
 
-/// A start, and a number that orders equal starts by their age.
+/// A branch's start plus the cost of its next item, and a number that orders equal ones by their age.
 type Place = (u64, u64);
 
 #[derive(Debug)]
 struct Branch<T> {
+    start: u64,
     place: Place,
     level: Level<T>,
 }
@@ -135,6 +137,20 @@ impl<T> Level<T> {
         self.items.is_empty() && self.waiting.is_empty()
     }
 
+    /// The finish and the branch that is next.
+    fn first(&self) -> Option<(u64, &Branch<T>)> {
+        let (&(finish, _), name) = self.waiting.first_key_value()?;
+        Some((finish, self.branches.get(name)?))
+    }
+
+    /// The cost of the item that is next; zero if there is none.
+    fn next_cost(&self) -> u64 {
+        match self.items.first_key_value() {
+            Some((_, (cost, _))) => *cost,
+            None => self.first().map_or(0, |(finish, branch)| finish - branch.start),
+        }
+    }
+
     /// Changes the items at the end of a path. Each branch on the way pays the cost.
     fn change<R>(
         &mut self,
@@ -145,17 +161,22 @@ impl<T> Level<T> {
         let Some((&name, rest)) = path.split_first() else { return change(&mut self.items) };
         let branch = self.branches.entry(name).or_insert_with(|| {
             self.placed += 1;
-            Box::new(Branch { place: (self.clock, self.placed), level: Self::new() })
+            Box::new(Branch {
+                start: self.clock,
+                place: (self.clock, self.placed),
+                level: Self::new(),
+            })
         });
         let before = if branch.level.is_empty() { &mut self.resting } else { &mut self.waiting };
         before.remove(&branch.place);
         let result = branch.level.change(rest, cost, change);
         if cost > 0 {
             self.placed += 1;
-            branch.place = (branch.place.0.saturating_add(cost), self.placed);
+            (branch.start, branch.place.1) = (branch.start.saturating_add(cost), self.placed);
             // The clock also runs if only new branches are served, or they would keep an old one waiting for ever.
             self.clock = self.clock.saturating_add(cost.div_ceil(self.waiting.len() as u64 + 1));
         }
+        branch.place.0 = branch.start.saturating_add(branch.level.next_cost());
         let after = if branch.level.is_empty() { &mut self.resting } else { &mut self.waiting };
         after.insert(branch.place, name);
         self.forget();
@@ -164,10 +185,9 @@ impl<T> Level<T> {
 
     /// Forgets the branches that owe nothing to a waiting one.
     fn forget(&mut self) {
-        let Some((&(first, _), _)) = self.waiting.first_key_value() else {
+        if self.waiting.is_empty() {
             return *self = Self::new();
-        };
-        self.clock = self.clock.max(first);
+        }
         while let Some(oldest) = self.resting.first_entry().filter(|it| it.key().0 <= self.clock) {
             self.branches.remove(&oldest.remove());
         }
@@ -177,6 +197,17 @@ impl<T> Level<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cheap_request_overtakes_expensive_ones_of_many_connections() {
+        let mut queue = Queue::default();
+        for connection in 0..1000 {
+            queue.push(Flow([0, connection, 0]), 1 << 20, false);
+        }
+        queue.pop();
+        queue.push(Flow([0, 1000, 0]), 1 << 10, true);
+        assert_eq!(queue.peek(), Some(&true));
+    }
 
     /// Clients that always have requests waiting: a flow, the cost of a request, and how many wait. Returns the percentage
     /// of the cost that each is served.

@@ -9,15 +9,38 @@ use std::task::{Poll, Waker};
 
 use super::{Demand, Flow, Queue, Ticket};
 
-/// An amount that requests share; clones share it too. A request for more than the whole runs alone.
+/// An amount that requests share; clones share it too.
 #[derive(Clone, Debug)]
 pub(crate) struct Semaphore(Arc<Mutex<State>>);
 
+/// The size of a semaphore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Capacity {
+    pub(crate) whole: u64,
+    /// A larger request counts as this amount. If even that does not fit, it waits for a larger capacity.
+    pub(crate) each_max: u64,
+    /// A request of this size counts as the whole.
+    pub(crate) alone_from: u64,
+    /// By how much the whole may be exceeded for a request whose flow has no other one waiting. The order stays fair: the
+    /// requests before it are served too. Otherwise it would wait until a permit comes back, and permits come back in
+    /// batches.
+    pub(crate) overdraft: u64,
+}
+
+impl Capacity {
+    /// A request for more than the whole runs alone.
+    pub(crate) fn of(whole: u64) -> Self {
+        Self { whole, each_max: whole, alone_from: whole, overdraft: 0 }
+    }
+
+    fn amount(self, asked: u64) -> u64 {
+        if asked >= self.alone_from { self.whole } else { asked.min(self.each_max) }
+    }
+}
+
 #[derive(Debug)]
 struct State {
-    capacity: u64,
-    /// By how much the capacity may be exceeded to serve a flow without a backlog at once.
-    overdraft: u64,
+    capacity: Capacity,
     used: u64,
     /// The amounts that are not granted yet.
     waiting: Queue<u64>,
@@ -28,7 +51,7 @@ struct State {
 #[derive(Debug)]
 struct Waiter {
     waker: Waker,
-    is_granted: bool,
+    granted: Option<u64>,
 }
 
 /// A part of a semaphore, which is free again when this is dropped.
@@ -41,17 +64,9 @@ pub(crate) struct Permit {
 }
 
 impl Semaphore {
-    pub(crate) fn new(capacity: u64) -> Self {
-        Self::with_overdraft(capacity, 0)
-    }
-
-    /// A semaphore that exceeds its capacity by up to this amount for a request whose flow has no other one waiting. The order
-    /// stays fair: the requests before it are served too. Otherwise it would wait until a permit comes back, and permits come
-    /// back in batches.
-    pub(super) fn with_overdraft(capacity: u64, overdraft: u64) -> Self {
+    pub(crate) fn new(capacity: Capacity) -> Self {
         Self(Arc::new(Mutex::new(State {
             capacity,
-            overdraft,
             used: 0,
             waiting: Queue::default(),
             waiters: BTreeMap::new(),
@@ -61,6 +76,7 @@ impl Semaphore {
     /// A permit, if it is free now and no request waits for one. With a flow, all its earlier requests must have gone on.
     pub(crate) fn try_acquire(&self, flow: Option<Flow>, amount: u64) -> Option<Permit> {
         let mut state = self.lock();
+        let amount = state.capacity.amount(amount);
         let overtakes = flow.is_some_and(|flow| state.first_of(flow).is_some());
         (!overtakes && state.waiting.is_empty() && state.fits(amount, 0)).then(|| {
             state.used += amount;
@@ -69,10 +85,10 @@ impl Semaphore {
     }
 
     /// Waits for a permit. If the future is dropped, the request leaves the queue.
-    pub(crate) async fn acquire(&self, demand: Demand, amount: u64) -> Permit {
-        let ticket = self.lock().enqueue(demand, amount);
-        let mut permit = Permit { of: self.clone(), amount, ticket: Some(ticket) };
-        poll_fn(|context| self.lock().go_on(ticket, context.waker())).await;
+    pub(crate) async fn acquire(&self, demand: Demand) -> Permit {
+        let ticket = self.lock().enqueue(demand);
+        let mut permit = Permit { of: self.clone(), amount: 0, ticket: Some(ticket) };
+        permit.amount = poll_fn(|context| self.lock().go_on(ticket, context.waker())).await;
         permit.ticket = None;
         permit
     }
@@ -80,16 +96,16 @@ impl Semaphore {
     /// The amount that a request gets without waiting.
     pub(crate) fn free(&self) -> u64 {
         let state = self.lock();
-        if state.waiting.is_empty() { state.capacity.saturating_sub(state.used) } else { 0 }
+        if state.waiting.is_empty() { state.capacity.whole.saturating_sub(state.used) } else { 0 }
     }
 
     /// The amount of all permits.
-    pub(super) fn used(&self) -> u64 {
+    pub(crate) fn used(&self) -> u64 {
         self.lock().used
     }
 
     /// Changes the capacity. Permits beyond a smaller one stay valid.
-    pub(super) fn resize(&self, capacity: u64) {
+    pub(crate) fn resize(&self, capacity: Capacity) {
         let mut state = self.lock();
         state.capacity = capacity;
         state.grant();
@@ -103,16 +119,16 @@ impl Semaphore {
 
 impl State {
     fn fits(&self, amount: u64, overdraft: u64) -> bool {
-        self.used == 0
-            || self.used.saturating_add(amount) <= self.capacity.saturating_add(overdraft)
+        self.used.saturating_add(amount) <= self.capacity.whole.saturating_add(overdraft)
     }
 
-    fn enqueue(&mut self, demand: Demand, amount: u64) -> Ticket {
-        let ticket = self.waiting.push(demand.flow, demand.cost, amount);
+    fn enqueue(&mut self, demand: Demand) -> Ticket {
+        let ticket = self.waiting.push(demand.flow, demand.cost, demand.cost);
         let mut earlier = self.waiters.range(Ticket::all_of(demand.flow));
-        let has_backlog = earlier.next_back().is_some_and(|(_, last)| !last.is_granted);
-        self.waiters.insert(ticket, Waiter { waker: Waker::noop().clone(), is_granted: false });
-        while !has_backlog && self.grant_next(self.overdraft).is_some_and(|it| it != ticket) {}
+        let has_backlog = earlier.next_back().is_some_and(|(_, last)| last.granted.is_none());
+        self.waiters.insert(ticket, Waiter { waker: Waker::noop().clone(), granted: None });
+        let overdraft = self.capacity.overdraft;
+        while !has_backlog && self.grant_next(overdraft).is_some_and(|it| it != ticket) {}
         self.grant();
         ticket
     }
@@ -122,30 +138,34 @@ impl State {
     }
 
     fn grant_next(&mut self, overdraft: u64) -> Option<Ticket> {
-        self.waiting.peek().filter(|amount| self.fits(**amount, overdraft))?;
-        let (ticket, amount) = self.waiting.pop()?;
+        let amount = self.capacity.amount(*self.waiting.peek()?);
+        let (ticket, _) = self.fits(amount, overdraft).then(|| self.waiting.pop())??;
         self.used += amount;
         let waiter = self.waiters.get_mut(&ticket)?;
-        waiter.is_granted = true;
+        waiter.granted = Some(amount);
         waiter.waker.wake_by_ref();
         Some(ticket)
     }
 
-    /// Ready once the request is granted, and the earlier ones of its flow have gone on.
-    fn go_on(&mut self, ticket: Ticket, waker: &Waker) -> Poll<()> {
-        if self.first_of(ticket.flow).is_some_and(|(first, it)| *first == ticket && it.is_granted) {
-            self.forget(ticket);
-            return Poll::Ready(());
+    /// Ready with its amount once the request is granted, and the earlier ones of its flow have gone on.
+    fn go_on(&mut self, ticket: Ticket, waker: &Waker) -> Poll<u64> {
+        if self
+            .first_of(ticket.flow)
+            .is_some_and(|(first, it)| *first == ticket && it.granted.is_some())
+        {
+            return Poll::Ready(self.forget(ticket));
         }
         self.waiters.entry(ticket).and_modify(|waiter| waiter.waker.clone_from(waker));
         Poll::Pending
     }
 
-    fn forget(&mut self, ticket: Ticket) {
-        self.waiters.remove(&ticket);
-        if let Some((_, Waiter { waker, is_granted: true })) = self.first_of(ticket.flow) {
+    /// Returns the amount that the request was granted.
+    fn forget(&mut self, ticket: Ticket) -> u64 {
+        let granted = self.waiters.remove(&ticket).and_then(|waiter| waiter.granted);
+        if let Some((_, Waiter { waker, granted: Some(_) })) = self.first_of(ticket.flow) {
             waker.wake_by_ref();
         }
+        granted.unwrap_or(0)
     }
 
     fn first_of(&self, flow: Flow) -> Option<(&Ticket, &Waiter)> {
@@ -154,10 +174,6 @@ impl State {
 }
 
 impl Permit {
-    pub(crate) fn amount(&self) -> u64 {
-        self.amount
-    }
-
     /// A permit of the same semaphore for nothing.
     pub(crate) fn empty(&self) -> Self {
         Self { of: self.of.clone(), amount: 0, ticket: None }
@@ -176,10 +192,11 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.of.lock();
-        if self.ticket.and_then(|ticket| state.waiting.remove(ticket)).is_none() {
-            state.used -= self.amount;
+        if let Some(ticket) = self.ticket {
+            state.waiting.remove(ticket);
+            self.amount = state.forget(ticket);
         }
-        self.ticket.into_iter().for_each(|ticket| state.forget(ticket));
+        state.used -= self.amount;
         state.grant();
     }
 }
@@ -196,10 +213,10 @@ mod tests {
 
     #[test]
     fn a_request_that_leaves_keeps_neither_its_place_nor_its_permit() {
-        let semaphore = Semaphore::new(10);
+        let semaphore = Semaphore::new(Capacity::of(10));
         let first = semaphore.try_acquire(None, 5).unwrap();
         let [mut large, mut small, mut last] =
-            [99, 5, 5].map(|amount| Box::pin(semaphore.acquire(of(1), amount)));
+            [99, 5, 5].map(|cost| Box::pin(semaphore.acquire(Demand { cost, ..of(1) })));
         for waiting in [&mut large, &mut small, &mut last] {
             assert!(waiting.now_or_never().is_none());
         }
@@ -214,11 +231,11 @@ mod tests {
 
     #[test]
     fn another_connection_does_not_wait_for_a_backlog() {
-        let semaphore = Semaphore::new(1);
+        let semaphore = Semaphore::new(Capacity::of(1));
         let mut held = semaphore.try_acquire(None, 1);
-        let mut backlog: Vec<_> = (0..9).map(|_| Box::pin(semaphore.acquire(of(1), 1))).collect();
+        let mut backlog: Vec<_> = (0..9).map(|_| Box::pin(semaphore.acquire(of(1)))).collect();
         assert!(backlog.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
-        let mut other = Box::pin(semaphore.acquire(of(2), 1));
+        let mut other = Box::pin(semaphore.acquire(of(2)));
         assert!((&mut other).now_or_never().is_none());
         drop(held.take());
         drop((&mut backlog[0]).now_or_never().unwrap());
@@ -227,9 +244,9 @@ mod tests {
 
     #[test]
     fn the_requests_of_a_flow_go_on_in_their_order() {
-        let semaphore = Semaphore::new(9);
+        let semaphore = Semaphore::new(Capacity::of(9));
         let all = semaphore.try_acquire(None, 9);
-        let [mut first, mut second] = [(); 2].map(|()| Box::pin(semaphore.acquire(of(1), 1)));
+        let [mut first, mut second] = [(); 2].map(|()| Box::pin(semaphore.acquire(of(1))));
         assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
         drop(all);
         assert!((&mut second).now_or_never().is_none());

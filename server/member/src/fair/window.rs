@@ -7,20 +7,22 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::census::{PARTS_MAX, scaled};
-
 /// The shortest time between two changes of the size. A round also lasts as long as a request takes.
 const ROUND: Duration = Duration::from_millis(20);
 
 /// The time at the floor whose quickest request counts as not having queued. In a shorter one, all may have.
 const QUIET: Duration = Duration::from_secs(2);
 
+/// If requests have waited meanwhile, that latency counts only from so many slacks on. A lower one may be the queue of the
+/// floor itself, and costs little throughput.
+const QUEUED_SLACKS_MAX: u32 = 8;
+
 /// The time after which a long queue is cut to a quarter for one round. Otherwise no request could show that the latency
 /// without a queue has fallen, after a slow disk has recovered or another member has taken over.
 const PROBE: Duration = Duration::from_secs(4);
 
 /// The size of a window that is not used, in floors. A burst of this size passes at once, and modest clients wait for it.
-const AT_REST: u64 = 4;
+const AT_REST: u64 = 2;
 
 /// The time in which a window that is not used shrinks by half, until it is at rest.
 const HALF_LIFE: Duration = Duration::from_secs(1);
@@ -68,6 +70,15 @@ impl Window {
         self.size
     }
 
+    pub(super) fn floor(&self) -> u64 {
+        self.floor
+    }
+
+    /// The size follows with the next rounds.
+    pub(super) fn set_floor(&mut self, floor: u64) {
+        self.floor = floor;
+    }
+
     /// Returns whether the round is over.
     pub(super) fn note(&mut self, sample: Sample, now: Instant) -> bool {
         self.base = self.base.min(sample.latency);
@@ -80,14 +91,17 @@ impl Window {
         now - round.begun >= ROUND.max(sample.latency)
     }
 
-    /// Changes the size, after [`Self::note`] has ended a round. Returns whether too much was in flight.
-    pub(super) fn adjust(&mut self, slack: Duration, now: Instant) -> bool {
+    /// Changes the size, after [`Self::note`] has ended a round.
+    pub(super) fn adjust(&mut self, slack: Duration, now: Instant) {
         let round = std::mem::replace(&mut self.round, Round::new(now));
         if round.peak.min(self.size) > self.floor {
             self.quiet = (now, Duration::MAX);
         } else if now - self.quiet.0 >= QUIET {
             // Only here can the base rise. If it is too low, the window shrinks to the floor, and so comes here.
-            (_, self.base) = std::mem::replace(&mut self.quiet, (now, Duration::MAX));
+            let (_, lowest) = std::mem::replace(&mut self.quiet, (now, Duration::MAX));
+            if !round.waited || lowest > QUEUED_SLACKS_MAX * slack {
+                self.base = lowest;
+            }
         }
         let target = 2 * self.base + slack;
         let mut factor = target.div_duration_f64(round.latencies / round.count).clamp(0.5, 2.0);
@@ -97,16 +111,20 @@ impl Window {
         }
         let needed = round.peak.saturating_mul(2);
         self.size = if factor < 1.0 && round.peak > self.floor {
-            scaled(self.size.min(needed), factor).max(self.floor)
+            // The fixed part counts more for a small window, so the members' windows become equal.
+            (scaled(self.size.min(needed), factor) + self.floor.min(self.size / 8)).max(self.floor)
         } else if round.waited {
-            // Requests also wait if only a part of the window is theirs, but no part is that small.
-            scaled(self.size, factor.max(1.0)).min(needed.saturating_mul(PARTS_MAX).max(self.size))
+            scaled(self.size, factor.max(1.0)).min(needed.max(self.size))
         } else {
             let left = 0.5_f64.powf((now - round.begun).div_duration_f64(HALF_LIFE));
             scaled(self.size, left).max(needed.max(AT_REST * self.floor).min(self.size))
         };
-        factor < 1.0
     }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "it drops a fraction, and saturates")]
+fn scaled(cost: u64, factor: f64) -> u64 {
+    (cost as f64 * factor) as u64
 }
 
 impl Round {

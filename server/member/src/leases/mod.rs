@@ -8,23 +8,26 @@ mod pace;
 mod remaining;
 mod renewals;
 mod to_leader;
+mod unapplied;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use kvd_core::ids::LeaseId;
+use kvd_core::ids::{Index, LeaseId};
 use kvd_core::lease::deadlines::Standing;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::View;
 use kvd_proto::peer;
 use kvd_proto::peer::lease_time_to_live_reply::Result as Lookup;
+use kvd_storage::log::RaftLog;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::renewals::{Join, Renewed};
 use self::to_leader::Asked;
+use self::unapplied::Unapplied;
 use crate::apply::Published;
 use crate::apply::lease_clock::{LeaseClock, noted};
 use crate::error::Unavailable;
@@ -41,6 +44,7 @@ pub(crate) struct Parts {
     pub(crate) peers: Peers,
     pub(crate) published: Published,
     pub(crate) reads: ReadRounds,
+    pub(crate) log: RaftLog,
     pub(crate) clock: LeaseClock,
     pub(crate) unlogged: Arc<Unlogged>,
     pub(crate) fence: Fence,
@@ -53,6 +57,8 @@ pub(crate) struct Leases {
     parts: Parts,
     join: mpsc::Sender<Join>,
     to_leader: mpsc::Sender<Asked>,
+    /// The leadership in which this member has applied all entries of earlier leaders, and its later entries.
+    confirmed: Mutex<Option<(Leadership, Unapplied)>>,
 }
 
 /// A lease that was looked up.
@@ -71,7 +77,7 @@ impl Leases {
     pub(crate) fn new(parts: Parts) -> (Arc<Self>, BoxFuture<'static, ()>, BoxFuture<'static, ()>) {
         let (join, waiting) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
         let (to_leader, asked) = mpsc::channel(LEASE_RENEWALS_WAITING_MAX);
-        let leases = Arc::new(Self { parts, join, to_leader });
+        let leases = Arc::new(Self { parts, join, to_leader, confirmed: Mutex::default() });
         let renewals = Box::pin(renewals::run(Arc::clone(&leases), waiting));
         let to_leader = Box::pin(to_leader::run(Arc::clone(&leases), asked));
         (leases, renewals, to_leader)
@@ -196,7 +202,7 @@ impl Leases {
                 },
                 standing @ (Standing::Fresh | Standing::Unknown) => {
                     let assumed = active(Mutant::KeepAliveUnconfirmed);
-                    if !assumed && self.confirm(leadership).await?.is_none() {
+                    if !assumed && self.confirm_for(leadership, Some(id)).await?.is_none() {
                         return Ok(None);
                     }
                     let granted = clock.renew_fresh(id, arrived);
@@ -213,13 +219,13 @@ impl Leases {
         }
     }
 
-    /// Renews a lease by an entry. If the disks keep that waiting, a quorum's memory stands in for the log.
+    /// Renews a lease by an entry. If the disks or a long entry keep that waiting, a quorum's memory stands in for the log.
     async fn renew_due(&self, leadership: Leadership, id: LeaseId) -> Result<Renewed, Unavailable> {
         let Parts { peers, published, clock, unlogged, .. } = &self.parts;
         let without_log = async {
             sleep(peers.timing().brief()).await;
             unlogged.is_understood().then_some(())?;
-            self.confirm(leadership).await.ok()??;
+            self.confirm_for(leadership, Some(id)).await.ok()??;
             let granted =
                 clock.renew_unlogged(id).filter(|_| noted(&published.view(), id).is_none())?;
             unlogged.confirm_renewal(leadership).await.map(|()| granted)
@@ -259,6 +265,15 @@ impl Leases {
     /// Has a majority confirm this leadership, and waits until this member has applied every write acknowledged before,
     /// and its deadlines allow for all renewals of earlier leaders; `None` if the leadership is over.
     async fn confirm(&self, leadership: Leadership) -> Result<Option<View>, Unavailable> {
+        self.confirm_for(leadership, None).await
+    }
+
+    /// The same. For one lease, the View may lack writes that do not change it.
+    async fn confirm_for(
+        &self,
+        leadership: Leadership,
+        lease: Option<LeaseId>,
+    ) -> Result<Option<View>, Unavailable> {
         let parts = &self.parts;
         let timing = parts.peers.timing();
         let deadline = Instant::now() + timing.confirmation();
@@ -267,13 +282,41 @@ impl Leases {
             Err(Unavailable::Stopped) => return Err(Unavailable::Stopped),
             Err(_) => return Ok(None),
         };
-        let applied =
-            parts.peers.presence().timeout(timing.hiccup(), parts.published.at_least(index)).await;
+        let enough = async {
+            let applied = parts.published.at_least(index);
+            let spared = async {
+                sleep(timing.retry()).await;
+                self.view_that_suffices(leadership, lease?, index)
+            };
+            tokio::select! {
+                biased;
+                view = applied => view,
+                Some(view) = spared => view,
+            }
+        };
+        let applied = parts.peers.presence().timeout(timing.hiccup(), enough).await;
         let view = applied.ok_or(Unavailable::TimeoutApplied)?;
         let Some(age) = parts.unlogged.settle(leadership).await else { return Ok(None) };
         parts.clock.allow_for_unlogged(age, &view);
+        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        if confirmed.as_ref().is_none_or(|(known, _)| *known != leadership) {
+            *confirmed = Some((leadership, Unapplied::default()));
+        }
         // The confirmation is valid only if this member leads before and after it, in the same term.
         Ok((parts.raft.own_leadership() == Some(leadership)).then_some(view))
+    }
+
+    /// The newest View, if the entries that it lacks up to this one do not change the lease.
+    fn view_that_suffices(
+        &self,
+        leadership: Leadership,
+        id: LeaseId,
+        up_to: Index,
+    ) -> Option<View> {
+        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let (_, unapplied) = confirmed.as_mut().filter(|(known, _)| *known == leadership)?;
+        let view = self.parts.published.view();
+        unapplied.spares(&self.parts.log, id, (view.at().index, up_to))?.then_some(view)
     }
 
     /// Returns when this leadership is over, as far as this member knows.

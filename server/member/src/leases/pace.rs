@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use kvd_core::lease::deadlines::Overdue;
 
-use crate::limits::{LEASE_BATCH_DELAY, LEASE_BATCH_KEY_BYTES, LEASE_BATCH_MAX, LEASE_BATCH_MIN};
+use crate::limits::{
+    FAIR_SLACK_FOR_LIGHT, LEASE_BATCH_KEY_BYTES, LEASE_BATCH_MAX, LEASE_BATCH_MIN,
+};
 
 /// The size of the next batch, from the times of the earlier ones.
 pub(super) struct Pace {
@@ -30,7 +32,7 @@ impl Pace {
     /// Notes how long a batch took, from its proposal until it was applied.
     pub(super) fn note(&mut self, leases: usize, took: Duration) {
         self.single = if leases <= LEASE_BATCH_MIN { took } else { self.single.min(took) };
-        let is_quick = took <= self.single + self.single.max(LEASE_BATCH_DELAY);
+        let is_quick = took <= self.single + self.single.max(FAIR_SLACK_FOR_LIGHT);
         let next = if is_quick { leases + leases / 4 + LEASE_BATCH_MIN } else { leases * 3 / 4 };
         self.leases = next.clamp(LEASE_BATCH_MIN, LEASE_BATCH_MAX);
     }
@@ -72,7 +74,10 @@ mod tests {
             let (all, longest) = end_all(&mut Pace::new(), commit, 15);
             assert!(all < Duration::from_secs(5), "{all:?} with commits of {commit} µs");
             let commit = Duration::from_micros(commit);
-            assert!(longest < 3 * commit.max(LEASE_BATCH_DELAY), "{longest:?} beside {commit:?}");
+            assert!(
+                longest < 3 * commit.max(FAIR_SLACK_FOR_LIGHT),
+                "{longest:?} beside {commit:?}"
+            );
         }
     }
 

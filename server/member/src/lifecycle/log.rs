@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::error::{Loss, StartError};
 use crate::config::World;
 use crate::health::Health;
+use crate::memory::Use;
 use crate::raft;
 use crate::threads::log_lane::{self, Random};
 use crate::threads::{Threads, probe};
@@ -23,7 +24,8 @@ use crate::threads::{Threads, probe};
 /// bit may also flip on its way from the device.
 pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Loss>, StartError> {
     let grain = world.volume.plan().grain_bytes();
-    let read = || log_lane::open(&world.disk, &world.wal, grain, &world.random);
+    let tail_bytes = world.memory.size(Use::LogTail);
+    let read = || log_lane::open(&world.disk, &world.wal, grain, tail_bytes, &world.random);
     let (log, flusher) =
         match read().or_else(|error| if error.is_damage() { read() } else { Err(error) }) {
             Err(error) if error.is_damage() => return Ok(Err(Loss::Damaged(error.to_string()))),
@@ -89,7 +91,7 @@ pub(super) fn took_part(
         FoundLog::Own(lock) => lock,
     };
     let random: Random = Arc::new(Mutex::new(|| 1));
-    match log_lane::open(data_dir.disk(), wal, segment_bytes, &random) {
+    match log_lane::open(data_dir.disk(), wal, segment_bytes, 0, &random) {
         Ok((log, _not_started)) => Ok(raft::took_part(&log, member)),
         Err(error) if error.is_damage() => Ok(true),
         Err(error) => Err(StartError::Log(error)),

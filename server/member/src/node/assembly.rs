@@ -183,7 +183,11 @@ impl<'a> Parts<'a> {
     ) -> Result<Applying, AssemblyError> {
         let Self { config, world, .. } = self;
         let limits = &config.limits;
-        let budgets = Arc::new(Budgets::new(limits.answer_bytes_max, limits.request_timeout()));
+        let budgets = Arc::new(Budgets::new(
+            world.memory.clone(),
+            limits.answer_bytes_max,
+            limits.request_timeout(),
+        ));
         let clock = LeaseClock::new(limits.timing().election);
         let followers = Followers {
             leases: clock.clone(),
@@ -247,8 +251,15 @@ impl<'a> Parts<'a> {
         let (volume, log) = (Arc::clone(&world.volume), self.log.clone());
         let space =
             Arc::new(Space::new(volume, log, raft.clone(), peers.clone(), published.clone()));
-        let cluster =
-            Cluster { raft, peers, published: published.clone(), handovers, unlogged, space };
+        let cluster = Cluster {
+            raft,
+            peers,
+            published: published.clone(),
+            handovers,
+            unlogged,
+            space,
+            budgets: Arc::clone(&budgets),
+        };
         let refusals = Refusals::default();
         let (forwarder, proposals) =
             Forwarder::new(cluster.clone(), &config.limits, refusals.clone());
@@ -258,6 +269,7 @@ impl<'a> Parts<'a> {
             peers: self.peers.clone(),
             published: published.clone(),
             reads: rounds.clone(),
+            log: self.log.clone(),
             clock,
             fence: self.fence.clone(),
             timeout: config.limits.request_timeout(),

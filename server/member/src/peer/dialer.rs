@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join_all;
 use kvd_config::{Scheme, Url};
+use kvd_net::listen::HandshakeThread;
 use kvd_net::transport::{BoxIo, Net, connect_unix};
 use kvd_tls::Connector;
 use tokio::sync::watch;
@@ -23,6 +24,7 @@ use crate::timing::Timing;
 pub struct Dialer {
     net: Arc<dyn Net>,
     tls: Option<Arc<Connector>>,
+    thread: HandshakeThread,
     /// The limits for a member whose distance is unknown.
     pub(crate) timing: Timing,
     names: Arc<Mutex<BTreeMap<String, watch::Sender<Name>>>>,
@@ -42,7 +44,13 @@ struct Name {
 impl Dialer {
     /// `tls` encrypts connections to `https` and `unixs` URLs. Without it, these URLs cannot be reached.
     pub fn new(net: Arc<dyn Net>, tls: Option<Arc<Connector>>, timing: Timing) -> Self {
-        Self { net, tls, timing, names: Arc::default() }
+        Self { net, tls, thread: HandshakeThread::Same, timing, names: Arc::default() }
+    }
+
+    /// Has this thread compute the handshakes.
+    #[must_use]
+    pub fn with_handshakes_on(self, thread: HandshakeThread) -> Self {
+        Self { thread, ..self }
     }
 
     /// Resolves the names in these URLs that have no address yet. Call it before a call with a time limit.
@@ -79,7 +87,8 @@ impl Dialer {
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         };
-        Ok(Box::new(tls.connect(host, self.open(url).await?).await?))
+        let (tls, host, io) = (Arc::clone(tls), host.to_owned(), self.open(url).await?);
+        Ok(Box::new(self.thread.run(async move { tls.connect(&host, io).await }).await??))
     }
 
     /// Opens a connection that is not encrypted yet. A host's system accepts it, however slow the member is, so a host

@@ -13,8 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kvd_core::codec;
-use kvd_core::ids::Index;
+use kvd_core::ids::{Index, Revision};
 use kvd_core::mutants::{Mutant, active};
+use kvd_core::outcome::Applied;
 use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Outcome;
 use kvd_proto::peer::{self, ChangeMembersRequest};
@@ -28,8 +29,8 @@ use crate::apply::Published;
 use crate::cluster::Cluster;
 use crate::config::NodeLimits;
 use crate::error::Unavailable;
-use crate::fair::{Throttle, Turn};
-use crate::limits::{FORWARD_BYTES_MAX, FORWARD_PROPOSALS_MAX, WRITE_WINDOW_MIN};
+use crate::fair::Turn;
+use crate::limits::{FORWARD_BYTES_MAX, FORWARD_PROPOSALS_MAX};
 use crate::peer::pool::{CallError, Peers, within};
 use crate::raft::{Leadership, Raft, Receipt};
 use crate::refusals::Refusals;
@@ -41,7 +42,6 @@ struct ToLeader {
     peers: Peers,
     published: Published,
     rates: Arc<Rates>,
-    throttle: Arc<Throttle>,
     /// How long to wait for an answer.
     timeout: Duration,
 }
@@ -55,7 +55,8 @@ pub(crate) struct Forwarder {
 
 /// A proposal whose caller waits for the outcome.
 struct Handed {
-    demand: Option<peer::Demand>,
+    /// The entry stays in the log if its client gives up, so its turn must not end with the call.
+    _turn: Arc<Turn>,
     proposal: Bytes,
     answer: oneshot::Sender<Attempt>,
 }
@@ -69,27 +70,16 @@ impl Forwarder {
     ) -> (Self, BoxFuture<'static, ()>) {
         let Cluster { raft, peers, published, .. } = cluster;
         let rates = Arc::new(Rates::new(refusals));
-        let to_leader = ToLeader {
-            raft,
-            peers,
-            published,
-            rates,
-            throttle: Arc::new(Throttle::new(WRITE_WINDOW_MIN)),
-            timeout: limits.request_timeout(),
-        };
+        let to_leader =
+            ToLeader { raft, peers, published, rates, timeout: limits.request_timeout() };
         let (queue, handed) = mpsc::channel(FORWARD_PROPOSALS_MAX);
         (Self { to_leader: to_leader.clone(), queue }, Box::pin(gather(to_leader, handed)))
     }
 
-    /// Gives the turns for proposals.
-    pub(super) fn throttle(&self) -> &Throttle {
-        &self.to_leader.throttle
-    }
-
     /// Has the leader append a proposal, and waits until its outcome is visible here too.
-    pub(crate) async fn propose(&self, turn: &Turn, proposal: Bytes) -> Attempt {
+    pub(crate) async fn propose(&self, turn: Arc<Turn>, proposal: Bytes) -> Attempt {
         let (answer, attempt) = oneshot::channel();
-        if self.queue.send(Handed { demand: turn.demand(), proposal, answer }).await.is_err() {
+        if self.queue.send(Handed { _turn: turn, proposal, answer }).await.is_err() {
             return Attempt::Refused(Unavailable::Stopped);
         }
         attempt.await.unwrap_or(Attempt::Unknown)
@@ -282,7 +272,10 @@ impl From<Failed> for Attempt {
 fn from_outcome(outcome: peer::Outcome) -> Attempt {
     match outcome.result {
         Some(Outcome::Applied(applied)) => match codec::decode_outcome(applied) {
-            Ok(applied) => Attempt::Applied(applied),
+            Ok(applied) => {
+                let revision_before = outcome.revision_before.map(Revision);
+                Attempt::Applied(Applied { revision_before, ..applied })
+            }
             // It was applied, but the answer cannot be decoded.
             Err(_malformed) => Attempt::Unknown,
         },

@@ -157,7 +157,7 @@ impl MemberChanges {
             // If this member is stopping, it may have appended the change before.
             Attempt::Refused(_) | Attempt::Unknown => Reply::Unknown(true),
         };
-        Ok(Outcome { result: Some(reply) })
+        Ok(Outcome { result: Some(reply), revision_before: None })
     }
 }
 

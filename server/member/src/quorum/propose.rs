@@ -4,8 +4,8 @@
 //! only after this member's own View has reached the entry, wherever it was proposed. So the client can read its write
 //! here, as in etcd, which answers after the local apply.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kvd_core::codec;
@@ -15,10 +15,10 @@ use kvd_core::outcome::{Applied, Rejection};
 use kvd_core::view::View;
 use kvd_proto::peer::not_appended::Reason;
 use kvd_proto::peer::outcome::Result as Reply;
-use kvd_proto::peer::{Load, NotAppended, Outcome, ProposeReply, ProposeRequest};
+use kvd_proto::peer::{NotAppended, Outcome, ProposeReply, ProposeRequest};
 use kvd_telemetry::traces::Traces;
 use prost::Message as _;
-use tokio::sync::Semaphore;
+use tokio::sync::RwLock;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
@@ -27,9 +27,9 @@ use super::forward::Forwarder;
 use crate::budget::holding;
 use crate::cluster::Cluster;
 use crate::config::{NodeLimits, World};
-use crate::error::{RequestError, Unavailable};
+use crate::error::Unavailable;
 use crate::fair::{Demand, Turn};
-use crate::limits::{APPLY_GAP_MAX, PEER_MESSAGE_BYTES_MAX, PROPOSAL_BYTES_IN_FLIGHT_MAX};
+use crate::limits::PEER_MESSAGE_BYTES_MAX;
 use crate::raft::{Proposed, WriteError};
 
 /// Proposes on behalf of this member's clients, and of the other members' clients when this member leads.
@@ -38,13 +38,21 @@ pub(crate) struct Proposer {
     forwarder: Forwarder,
     /// The most bytes of an encoded proposal; etcd's `--max-request-bytes`.
     request_bytes_max: usize,
-    /// How long a request may take.
-    timeout: Duration,
-    /// Limits the bytes of proposals in flight.
-    in_flight: Semaphore,
+    /// Shared by the proposals in flight.
+    in_flight: RwLock<()>,
+    is_finished: AtomicBool,
     pending: AtomicU64,
     failed: AtomicU64,
     traces: Traces,
+}
+
+/// The one deadline of a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline {
+    /// Until then it may wait before the log. The rest of the time is for the log itself, because a client can repeat a
+    /// refused write, but not one whose outcome is unknown.
+    pub(crate) admission: Instant,
+    pub(crate) outcome: Instant,
 }
 
 /// Counts one proposal as pending until it is answered or its client gives up.
@@ -74,8 +82,8 @@ impl Proposer {
             cluster,
             forwarder,
             request_bytes_max: limits.request_bytes_max,
-            timeout: limits.request_timeout(),
-            in_flight: Semaphore::new(PROPOSAL_BYTES_IN_FLIGHT_MAX),
+            in_flight: RwLock::new(()),
+            is_finished: AtomicBool::new(false),
             pending: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             traces: world.traces.clone(),
@@ -96,15 +104,16 @@ impl Proposer {
         Ok(proposal)
     }
 
-    /// Proposes a command, and waits until its result is visible here. A command with a request id is applied once,
-    /// however often it is proposed.
+    /// Waits for the proposal's turn, proposes it, and waits until its result is visible here. A command with a request
+    /// id is applied once, however often it is proposed.
     pub(crate) async fn propose(
         &self,
         demand: Demand,
+        deadline: Deadline,
         proposal: Bytes,
-    ) -> Result<Applied, RequestError> {
+    ) -> Result<Applied, Unavailable> {
         let pending = Pending::new(&self.pending);
-        let result = self.propose_encoded(demand, proposal).await;
+        let result = self.propose_in_turn(demand, deadline, proposal).await;
         drop(pending);
         if result.is_err() {
             self.failed.fetch_add(1, Ordering::Relaxed);
@@ -115,36 +124,29 @@ impl Proposer {
                 || active(Mutant::AnswerBeforeVisible),
             "a write is answered before it can be read on this member"
         );
-        match applied.outcome {
-            Err(rejection) => Err(rejection.into()),
-            Ok(_) => Ok(applied),
-        }
-    }
-
-    async fn propose_encoded(
-        &self,
-        demand: Demand,
-        proposal: Bytes,
-    ) -> Result<Applied, Unavailable> {
-        let throttle = self.forwarder.throttle();
-        let turn = match throttle.try_enter(demand) {
-            Some(turn) => turn,
-            None => Box::pin(self.wait_for_turn(demand)).await?,
-        };
-        self.check_gap()?;
-        let deadline = Instant::now() + self.timeout;
-        let _permit = timeout_at(deadline, self.permit(proposal.len()))
-            .await
-            .map_err(|_elapsed| Unavailable::TooManyRequests)??;
-        let attempt = || self.forwarder.propose(&turn, proposal.clone());
-        let applied = until_applied(&self.cluster, deadline, attempt).await?;
-        throttle.leave(turn, || self.cluster.leads());
         Ok(applied)
     }
 
-    async fn wait_for_turn(&self, demand: Demand) -> Result<Turn, Unavailable> {
+    async fn propose_in_turn(
+        &self,
+        demand: Demand,
+        deadline: Deadline,
+        proposal: Bytes,
+    ) -> Result<Applied, Unavailable> {
+        let turn = Arc::new(match self.cluster.budgets.writes.try_enter(demand) {
+            Some(turn) => turn,
+            None => Box::pin(self.wait_for_turn(demand, deadline.admission)).await?,
+        });
+        let _in_flight = self.begin().await.ok_or(Unavailable::Stopped)?;
+        let attempt = || self.forwarder.propose(Arc::clone(&turn), proposal.clone());
+        let applied = until_applied(&self.cluster, deadline.outcome, attempt).await?;
+        self.cluster.budgets.writes.served(&turn);
+        Ok(applied)
+    }
+
+    async fn wait_for_turn(&self, demand: Demand, deadline: Instant) -> Result<Turn, Unavailable> {
         let before = self.cluster.raft.leader();
-        let turn = timeout(self.timeout, self.forwarder.throttle().enter(demand)).await;
+        let turn = timeout_at(deadline, self.cluster.budgets.writes.enter(demand)).await;
         turn.map_err(|_elapsed| match timed_out(&self.cluster, before) {
             Unavailable::Timeout => Unavailable::TooManyRequests,
             // The writes in flight lacked a leader, so the load is not to blame.
@@ -157,8 +159,7 @@ impl Proposer {
     /// Proposals that this member cannot decode are refused: once in the log, such an entry would stop every member
     /// that applies it. Its first byte could also be taken for another kind of entry, as the encoded membership starts
     /// with a byte of its own.
-    pub(crate) async fn serve(&self, mut request: ProposeRequest) -> Result<ProposeReply, Status> {
-        let (load, begun) = (request.load.take(), Instant::now());
+    pub(crate) async fn serve(&self, request: ProposeRequest) -> Result<ProposeReply, Status> {
         let is_full = self.cluster.space.is_full();
         let is_leaving = is_full && self.cluster.handovers.is_leaving();
         let _steps = self.traces.steps("propose", &request.proposals);
@@ -186,12 +187,7 @@ impl Proposer {
             None => written.next().unwrap_or_else(unknown),
         };
         let outcomes: Vec<_> = refused.into_iter().map(outcome).collect();
-        // A refusal is quicker than any write, and would be taken for the latency without a queue.
-        let is_applied = outcomes.iter().any(|it| matches!(it.result, Some(Reply::Applied(_))));
-        let load =
-            load.map(|load| if is_applied { load } else { Load { demands: Vec::new(), ..load } });
-        let allotment = load.map(|load| self.forwarder.throttle().served(&load, begun));
-        Ok(fit(ProposeReply { outcomes, allotment }, PEER_MESSAGE_BYTES_MAX))
+        Ok(fit(ProposeReply { outcomes }, PEER_MESSAGE_BYTES_MAX))
     }
 
     /// Why a forwarded proposal must stay out of the log.
@@ -208,19 +204,20 @@ impl Proposer {
     /// answer would have to be that the outcome is unknown. Later proposals are refused, and their senders try the new
     /// leader.
     pub(crate) async fn finish(&self) {
-        let all = self.permit(PROPOSAL_BYTES_IN_FLIGHT_MAX);
         // Without a majority there is no answer, so the wait is limited.
-        let _answered = timeout(self.cluster.peers.timing().silence(), all).await;
-        self.in_flight.close();
+        let _answered =
+            timeout(self.cluster.peers.timing().silence(), self.in_flight.write()).await;
+        self.is_finished.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts a proposal as in flight; `None` once the member has finished.
+    async fn begin(&self) -> Option<impl Send + '_> {
+        Some(self.in_flight.read().await).filter(|_| !self.is_finished.load(Ordering::Relaxed))
     }
 
     async fn serve_here(&self, proposals: Vec<Proposed>) -> Vec<Outcome> {
-        let refuse = |reason| proposals.iter().map(|_| refusal(reason)).collect();
-        if self.check_gap().is_err() {
-            return refuse(Reason::TooManyRequests);
-        }
-        let Ok(_permit) = self.permit(proposals.iter().map(|it| it.bytes.len()).sum()).await else {
-            return refuse(Reason::Stopped);
+        let Some(_in_flight) = self.begin().await else {
+            return proposals.iter().map(|_| refusal(Reason::Stopped)).collect();
         };
         let written = self.cluster.raft.write(proposals).await.into_iter();
         let outcomes = written.map(|written| match written {
@@ -230,26 +227,17 @@ impl Proposer {
         });
         outcomes.collect()
     }
-
-    /// Refuses if too many entries are committed but not applied: another one would only wait longer.
-    fn check_gap(&self) -> Result<(), Unavailable> {
-        let gap =
-            self.cluster.raft.committed().0.saturating_sub(self.cluster.published.applied().0);
-        if gap > APPLY_GAP_MAX { Err(Unavailable::TooManyRequests) } else { Ok(()) }
-    }
-
-    async fn permit(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, Unavailable> {
-        let bytes = u32::try_from(bytes.min(PROPOSAL_BYTES_IN_FLIGHT_MAX)).unwrap_or(u32::MAX);
-        self.in_flight.acquire_many(bytes).await.map_err(|_closed| Unavailable::Stopped)
-    }
 }
 
 pub(super) fn refusal(reason: Reason) -> Outcome {
-    Outcome { result: Some(Reply::NotAppended(NotAppended { reason: reason.into() })) }
+    Outcome {
+        result: Some(Reply::NotAppended(NotAppended { reason: reason.into() })),
+        revision_before: None,
+    }
 }
 
 fn unknown() -> Outcome {
-    Outcome { result: Some(Reply::Unknown(true)) }
+    Outcome { result: Some(Reply::Unknown(true)), revision_before: None }
 }
 
 fn outcome_of(applied: &Applied) -> Outcome {
@@ -257,7 +245,8 @@ fn outcome_of(applied: &Applied) -> Outcome {
     if applied.hold.0.is_some() {
         encoded = holding(encoded, applied.hold.clone());
     }
-    Outcome { result: Some(Reply::Applied(encoded)) }
+    let revision_before = applied.revision_before.map(|revision| revision.0);
+    Outcome { result: Some(Reply::Applied(encoded)), revision_before }
 }
 
 /// Leaves out the largest answers if one message cannot hold all of them. Otherwise the whole message would fail, and
@@ -279,7 +268,7 @@ fn without_answer(outcome: &Outcome) -> Outcome {
     let Some(Reply::Applied(applied)) = &outcome.result else { return unknown() };
     let Ok(mut applied) = codec::decode_outcome(applied.clone()) else { return unknown() };
     applied.drop_answer();
-    outcome_of(&applied)
+    Outcome { revision_before: outcome.revision_before, ..outcome_of(&applied) }
 }
 
 #[cfg(test)]
@@ -302,7 +291,7 @@ mod tests {
     #[test]
     fn an_answer_that_is_too_large_takes_no_other_with_it() {
         let outcomes = vec![deleted(1, 10), deleted(2, 900), deleted(3, 400), unknown()];
-        let whole = ProposeReply { outcomes, allotment: None };
+        let whole = ProposeReply { outcomes };
         assert_eq!(fit(whole.clone(), 2000), whole);
         let fitting = fit(whole.clone(), 1000);
         assert!(fitting.encoded_len() <= 1000);

@@ -132,7 +132,6 @@ mod tests {
             let claim = peer::Claim { term: 1, leader: 1, sender, first, is_repeated };
             let request = peer::ProposeRequest {
                 proposals: vec!["a".into(), "b".into()],
-                load: None,
                 claim: Some(claim),
             };
             assert_eq!(arrivals.accept(request).is_some(), is_accepted, "{claim:?}");

@@ -20,6 +20,34 @@ const PIECES_QUEUED: usize = 1;
 
 type Piece = Result<Bytes, RequestError>;
 
+/// A part of a large answer.
+#[derive(Debug)]
+pub enum Part {
+    /// Fields that are encoded.
+    Bytes(Vec<u8>),
+    /// Keys that are not read yet.
+    Keys(Box<KvPieces>),
+}
+
+impl Part {
+    /// The bytes that the client gets.
+    #[must_use]
+    pub fn sent_bytes(&self) -> u64 {
+        match self {
+            Self::Bytes(bytes) => bytes.len() as u64,
+            Self::Keys(keys) => keys.left_bytes(),
+        }
+    }
+
+    /// The memory that it takes all the time, and the further memory while it is sent.
+    fn memory_bytes(&self) -> (u64, u64) {
+        match self {
+            Self::Bytes(bytes) => (bytes.len() as u64, 0),
+            Self::Keys(keys) => (keys.listed_bytes(), keys.memory_bytes()),
+        }
+    }
+}
+
 /// Reads the keys of large answers.
 pub struct LargeAnswers {
     reader: StateReader,
@@ -36,12 +64,14 @@ impl LargeAnswers {
     pub async fn read_pieces(
         &self,
         caller: &Caller,
-        keys: KvPieces,
+        parts: Vec<Part>,
         mut share: Share,
     ) -> Result<mpsc::Receiver<Piece>, RequestError> {
-        if share.bytes() < keys.memory_bytes() {
+        let memory = parts.iter().map(Part::memory_bytes);
+        let (held, sending) = memory.fold((0, 0), |all, part| (all.0 + part.0, part.1.max(all.1)));
+        if share.bytes() < held + sending {
             drop(share);
-            share = self.budgets.answers.take(caller.flow(), keys.memory_bytes()).await?;
+            share = self.budgets.answers.take(caller.flow(), held + sending).await?;
         }
         // The time in which this member reads a piece does not count against the client.
         share.wait_for(None);
@@ -52,21 +82,21 @@ impl LargeAnswers {
             holder.wait_for(client.as_deref());
             holding(piece.into(), (holder, Arc::clone(&share)))
         };
-        let limit = taking_time(keys.left_bytes());
+        let limit = taking_time(parts.iter().map(Part::sent_bytes).sum());
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
-        tokio::spawn(send(self.reader.of_flow(caller.flow()), keys, pieces, counted, limit));
+        tokio::spawn(send(self.reader.of_flow(caller.flow()), parts, pieces, counted, limit));
         Ok(receiver)
     }
 }
 
 async fn send(
     reader: StateReader,
-    keys: KvPieces,
+    parts: Vec<Part>,
     pieces: mpsc::Sender<Piece>,
     counted: impl Fn(Vec<u8>) -> Bytes,
     limit: Duration,
 ) {
-    let sent = tokio::time::timeout(limit, send_all(&reader, keys, &pieces, counted)).await;
+    let sent = tokio::time::timeout(limit, send_all(&reader, parts, &pieces, counted)).await;
     let failed = match sent {
         Ok(Ok(())) => return,
         Ok(Err(failed)) => failed,
@@ -80,16 +110,26 @@ async fn send(
 
 async fn send_all(
     reader: &StateReader,
-    mut keys: KvPieces,
+    parts: Vec<Part>,
     pieces: &mpsc::Sender<Piece>,
     counted: impl Fn(Vec<u8>) -> Bytes,
 ) -> Result<(), RequestError> {
-    loop {
-        let (rest, piece) = reader.step(keys, |keys| keys.next_piece(ANSWER_PIECE_BYTES)).await?;
-        keys = rest;
-        let Some(piece) = piece else { return Ok(()) };
-        if pieces.send(Ok(counted(piece))).await.is_err() {
-            return Ok(());
+    for part in parts {
+        let mut rest = Some(part);
+        while let Some(part) = rest.take() {
+            let piece = match part {
+                Part::Bytes(bytes) => bytes,
+                Part::Keys(keys) => {
+                    let (keys, piece) =
+                        reader.step(keys, |keys| keys.next_piece(ANSWER_PIECE_BYTES)).await?;
+                    rest = (keys.left_bytes() > 0).then_some(Part::Keys(keys));
+                    piece.unwrap_or_default()
+                }
+            };
+            if pieces.send(Ok(counted(piece))).await.is_err() {
+                return Ok(());
+            }
         }
     }
+    Ok(())
 }

@@ -64,7 +64,7 @@ impl LeaseRequests {
         self.availability.check(caller)?;
         self.permit_keys_of(caller, keys.then_some(id), Need::Read)?;
         let bytes = if keys { self.published.view().lease_answer_bytes(id) } else { 0 };
-        if bytes > self.budgets.answer_bytes_max {
+        if bytes > self.budgets.answer_bytes_max() {
             return Err(Rejection::AnswerTooLarge.into());
         }
         let mut share = self.budgets.answers.take(caller.flow(), bytes).await?;

@@ -31,7 +31,7 @@ pub use self::backup::{Backup, BackupPart};
 pub(crate) use self::compression::Compression;
 pub use self::door::{Door, Needs};
 pub use self::journal::Journal;
-pub use self::large_answers::LargeAnswers;
+pub use self::large_answers::{LargeAnswers, Part};
 pub use self::leases::LeaseRequests;
 pub(crate) use self::maintenance::Defragment;
 pub use self::maintenance::{Maintenance, ReclaimError};
@@ -39,7 +39,7 @@ pub use self::members::MemberRequests;
 pub(crate) use self::quota::Quota;
 pub use self::read::{AdmittedRead, Consistency, Reader};
 use self::state_reader::StateReader;
-pub use self::write::{AdmittedWrite, Writer};
+pub use self::write::{AdmittedWrite, Writer, Written};
 use crate::handles::Handles;
 
 /// One handler for each kind of request.

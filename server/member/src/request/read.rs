@@ -36,9 +36,7 @@ use crate::error::{RequestError, Unavailable};
 use crate::fair::{Demand, Flow, Throttle};
 use crate::fatal::FatalSignal;
 use crate::handles::Handles;
-use crate::limits::{
-    BRIEF_ANSWER_BYTES, BRIEF_WORK, CALL_COST, READ_WINDOW_MIN, SMALL_SHARE_BYTES,
-};
+use crate::limits::{BRIEF_ANSWER_BYTES, BRIEF_WORK, CALL_COST, SMALL_SHARE_BYTES, WINDOW_MIN};
 use crate::migration::check_not_moved;
 use crate::quorum::reads::ReadRounds;
 use crate::threads::ReaderPool;
@@ -138,7 +136,7 @@ impl Reader {
             cluster: handles.cluster.clone(),
             availability: Arc::clone(&handles.availability),
             rounds: handles.rounds.clone(),
-            throttle: Throttle::new(READ_WINDOW_MIN),
+            throttle: Throttle::new(WINDOW_MIN),
             budgets: Arc::clone(&handles.budgets),
             readers: handles.readers.clone(),
             scanners: handles.scanners.clone(),
@@ -230,21 +228,22 @@ impl Reader {
             }
         };
         let view = self.barrier().await?;
-        self.throttle.leave(turn, || true);
+        self.throttle.served(&turn);
+        drop(turn);
         self.availability.await_comparison(self.timeout).await?;
         Ok(view)
     }
 
     /// Answers a query, and returns the share of the budget that covers the answer's memory.
-    async fn answer_query<Q: Query>(
+    pub(super) async fn answer_query<Q: Query>(
         &self,
         flow: Flow,
         view: &View,
         query: Q,
     ) -> Result<(Q::Answer, Share), RequestError> {
         let budget = &self.budgets.answers;
-        let bytes_max = self.budgets.answer_bytes_max;
-        let limit = query.limit().with_memory(bytes_max);
+        let bytes_max = self.budgets.answer_bytes_max();
+        let limit = query.limit(view).with_memory(bytes_max);
         let read = Arc::new(move |view: &View, access| query.read(view, access));
         // A small answer is built first, and gets its share afterwards. Few threads build such answers at a time.
         // It would be built in vain if it then had to wait.

@@ -1,22 +1,24 @@
 //! A write on its way to the log. The member admits it if the store may grow, keeps it out of the log if the state
-//! machine would refuse it, and waits until it has the memory for the answer.
+//! machine would refuse it, and has it wait for its turn, all within one deadline. Afterwards it builds a large answer.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::auth::Need;
+use kvd_core::codec::decode_proposal;
 use kvd_core::command::{Actor, AlarmChange, AlarmKind, Command, Proposal, TxnOp};
 use kvd_core::excess::{Excess, check_command};
-use kvd_core::limits::{KEY_WORK, TXN_WORK_MAX};
+use kvd_core::limits::TXN_WORK_MAX;
 use kvd_core::meter::Cost;
 use kvd_core::outcome::{Applied, Hold, Rejection};
+use kvd_core::query::WrittenAnswer;
 use kvd_core::quota;
 use kvd_core::range::KeyRange;
-use kvd_core::view::View;
+use kvd_core::view::{EncodedKvs, View};
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::compression::Compression;
 use super::door::permit;
@@ -28,13 +30,11 @@ use crate::cluster::Cluster;
 use crate::error::{RequestError, Unavailable};
 use crate::fair::{Demand, Flow};
 use crate::handles::Handles;
-use crate::limits::{
-    CALL_COST, KEY_COST, PROPOSAL_BYTE_WORK, ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE,
-};
+use crate::limits::{CALL_COST, KEY_COST, ROLELESS_WRITE_INTERVAL, ROLELESS_WRITES_AT_ONCE};
 use crate::migration::changes_hold;
-use crate::quorum::propose::Proposer;
+use crate::quorum::propose::{Deadline, Proposer};
 use crate::refusals::{Refusals, Refused};
-use crate::space::Admitted;
+use crate::space::{Admitted, Takes};
 use crate::{Caller, audit};
 
 /// Serves writes.
@@ -59,13 +59,32 @@ pub struct AdmittedWrite<'a> {
     caller: &'a Caller,
     command: Command,
     room: Option<Admitted<'a>>,
+    deadline: Deadline,
+}
+
+/// A write that was applied.
+#[derive(Debug)]
+pub struct Written {
+    /// Its outcome is a success.
+    pub applied: Applied,
+    /// If the answer is only an outline: the [keys of its operations](kvd_core::view::EncodedAnswer).
+    pub keys: Option<Vec<EncodedKvs>>,
+    /// Keep it until the answer is sent.
+    pub share: Share,
+}
+
+impl Written {
+    fn whole(applied: Applied, share: Share) -> Result<Self, RequestError> {
+        applied.outcome.as_ref().map_err(Rejection::clone)?;
+        Ok(Self { applied, keys: None, share })
+    }
 }
 
 impl AdmittedWrite<'_> {
     /// Proposes the command, and answers once it is visible on this member. If a request with the same id was applied
-    /// before, it is not applied again: the caller gets the original answer. Keep the share until the answer is sent.
-    pub fn write(self) -> impl Future<Output = Result<(Applied, Share), RequestError>> {
-        self.writer.write(self.caller, self.command, self.room)
+    /// before, it is not applied again: the caller gets the original answer.
+    pub fn write(self) -> impl Future<Output = Result<Written, RequestError>> {
+        self.writer.write(self.caller, self.command, self.room, self.deadline)
     }
 }
 
@@ -97,18 +116,18 @@ impl Writer {
         cost_bytes: u64,
         command: Result<Command, Rejection>,
     ) -> Result<AdmittedWrite<'a>, RequestError> {
-        let mut room = None;
+        let (mut room, deadline) = (None, self.deadline(caller));
         if cost_bytes > 0 {
-            room = Some(
-                self.cluster
-                    .space
-                    .admit(cost_bytes, self.timeout)
-                    .await
-                    .ok_or(Rejection::NoSpace)?,
-            );
+            let admitted = self.cluster.space.admit(Takes::Data(cost_bytes), deadline.admission);
+            room = Some(admitted.await.ok_or(Rejection::NoSpace)?);
             self.check_quota(caller, cost_bytes, command.as_ref().ok()).await?;
         }
-        Ok(AdmittedWrite { writer: self, caller, command: command?, room })
+        Ok(AdmittedWrite { writer: self, caller, command: command?, room, deadline })
+    }
+
+    fn deadline(&self, caller: &Caller) -> Deadline {
+        let outcome = caller.due.unwrap_or_else(|| Instant::now() + self.timeout);
+        Deadline { admission: outcome - self.timeout / 4, outcome }
     }
 
     /// The quotas of prefixes and users as this member has applied them, with the writes that they have refused here.
@@ -118,7 +137,7 @@ impl Writer {
 
     /// Writes a command of the member itself, which no quota limits.
     pub(crate) async fn write_own(&self, command: Command) -> Result<(), RequestError> {
-        self.write(&Caller::OWN, command, None).await.map(drop)
+        self.write(&Caller::OWN, command, None, self.deadline(&Caller::OWN)).await.map(drop)
     }
 
     /// Admits no more writes, and waits for those of other members.
@@ -165,7 +184,8 @@ impl Writer {
         caller: &Caller,
         command: Command,
         room: Option<Admitted<'_>>,
-    ) -> Result<(Applied, Share), RequestError> {
+        deadline: Deadline,
+    ) -> Result<Written, RequestError> {
         self.availability.check(caller)?;
         self.availability.belongs().await?;
         if matches!(command, Command::Auth(_) | Command::Quota(_) | Command::Alarm(_))
@@ -181,15 +201,15 @@ impl Writer {
         // Only the token. The entry carries it, but a request that is answered from memory has no entry.
         permit(&self.cluster.view(), caller, Vec::new)?;
         let audited = audit::Write::begin(caller, &command);
-        let applied = self.screen_and_propose(caller, command, room.is_some()).await;
+        let applied = self.screen_and_propose(caller, command, room.is_some(), deadline).await;
         if let Some(write) = audited {
             write.end(&applied);
         }
         if let Err(RequestError::Rejected(Rejection::QuotaFull(id))) = applied {
             self.refusals.count(self.cluster.view().quotas(), id, |refused| refused.full += 1);
         }
-        let (applied, mut share) = applied?;
-        share.wait_for(caller.client.as_deref());
+        let mut written = applied?;
+        written.share.wait_for(caller.client.as_deref());
         if caller.user.actor().is_some() {
             self.availability.await_comparison(self.timeout).await?;
         }
@@ -197,20 +217,22 @@ impl Writer {
         // process was frozen, its answer may be wrong too: the client is told that the outcome is unknown.
         self.availability.fence().check().map_err(|_fenced| Unavailable::Timeout)?;
         self.availability.belongs().await.map_err(|_removed| Unavailable::Timeout)?;
-        Ok((applied, share))
+        Ok(written)
     }
 
-    /// Proposes a command, unless it would be refused. The share covers the memory of the answer.
+    /// Proposes a command, unless it would be refused.
     async fn screen_and_propose(
         &self,
         caller: &Caller,
         command: Command,
         has_room: bool,
-    ) -> Result<(Applied, Share), RequestError> {
+        deadline: Deadline,
+    ) -> Result<Written, RequestError> {
         let proposal = Arc::new(self.proposal(caller, command));
         let encoded = self.proposer.encode(&proposal)?;
         if proposal.actor.is_none() {
-            return Ok((self.proposer.propose(Demand::OWN, encoded).await?, Share::default()));
+            let applied = self.proposer.propose(Demand::OWN, deadline, encoded).await?;
+            return Written::whole(applied, Share::default());
         }
         let flow = caller.flow();
         let mut view = self.cluster.view();
@@ -229,8 +251,7 @@ impl Writer {
         let cost = match (self.reader.checked(view.recall(&proposal)), foreseen) {
             (Ok(Some(first)), Err(RequestError::Rejected(_))) => {
                 self.cluster.published.visible(first.log_id.index).await;
-                first.outcome.clone()?;
-                return Ok((first, Share::default()));
+                return Written::whole(first, Share::default());
             }
             (Err(refused), Err(RequestError::Rejected(_))) => return Err(refused),
             (_, foreseen) => foreseen?,
@@ -242,39 +263,79 @@ impl Writer {
         if is_short {
             Box::pin(self.check_tombstones(flow, &view, &proposal)).await?;
         }
-        // The View would hold up compaction.
-        drop(view);
+        // The View holds up compaction, so it is kept only if the answer may have to be built from history.
+        let history = Some(view).filter(|_| may_return_keys(&proposal.command));
         let _room = if is_short {
-            let paced = Box::pin(self.cluster.space.pace(encoded.len() as u64, self.timeout));
-            Some(paced.await.ok_or(Unavailable::TooManyRequests)?)
+            let takes = Takes::Entry(encoded.len() as u64);
+            let admitted = Box::pin(self.cluster.space.admit(takes, deadline.admission));
+            Some(admitted.await.ok_or(Unavailable::TooManyRequests)?)
         } else {
             None
         };
         let compressed = self.compression.encode(flow, &proposal).await;
         // Its keys and values are parts of the connection's buffer.
         drop(proposal);
-        let bytes = encoded.len() as u64 + cost.answer + cost.work;
-        let demand = Demand { flow, cost: CALL_COST + bytes + KEY_COST * cost.keys };
-        if self.budgets.unsealed.is_narrow() {
-            let passed = Box::pin(timeout(self.timeout, self.budgets.unsealed.pass(demand))).await;
-            passed.map_err(|_elapsed| Unavailable::TooManyRequests)?;
+        let cost = CALL_COST + encoded.len() as u64 + cost.work + KEY_COST * cost.keys;
+        let committing = tally::during(Step::Commit);
+        let demand = Demand { flow, cost };
+        let mut applied = self.propose(demand, deadline, encoded.clone(), compressed).await?;
+        drop(committing);
+        applied.hold = Hold::default();
+        let is_kept = !matches!(applied.outcome, Err(Rejection::AnswerNotKept { .. }));
+        match self.budgets.answers.try_take(applied.answer_bytes()).filter(|_| is_kept) {
+            Some(share) => Written::whole(applied, share),
+            None => Box::pin(self.answer_from_history(flow, applied, encoded, history)).await,
         }
-        let share = self.budgets.answers.take(flow, cost.answer).await?;
-        let work = cost.work.max(KEY_WORK * cost.keys)
-            + cost.answer
-            + PROPOSAL_BYTE_WORK * encoded.len() as u64;
-        let turn = self.budgets.applying.take(flow, work).await?;
-        let _step = tally::during(Step::Commit);
-        let applied = if turn.bytes() == 0 {
-            propose(&self.proposer, demand, encoded, compressed).await?
-        } else {
-            // The entry stays in the log if its client gives up, so its turn must not end with the call.
-            let proposer = Arc::clone(&self.proposer);
-            let proposed =
-                async move { (propose(&proposer, demand, encoded, compressed).await, turn).0 };
-            tokio::spawn(proposed).await.map_err(|_ended| Unavailable::Timeout)??
+    }
+
+    /// Proposes the compressed form of a proposal if there is one, and the plain form if its dictionary was removed
+    /// meanwhile.
+    async fn propose(
+        &self,
+        demand: Demand,
+        deadline: Deadline,
+        plain: Bytes,
+        compressed: Option<Bytes>,
+    ) -> Result<Applied, Unavailable> {
+        let mut plain = Some(plain);
+        let mut form = compressed.or_else(|| plain.take()).unwrap_or_default();
+        loop {
+            let applied = self.proposer.propose(demand, deadline, form).await?;
+            match plain.take().filter(|_| applied.outcome == Err(Rejection::NotDecompressed)) {
+                Some(plain) => form = plain,
+                None => return Ok(applied),
+            }
+        }
+    }
+
+    /// Builds an answer that was too large for the applier, or for which there is no memory now. The write is applied, so
+    /// no error of this step may look like its refusal.
+    async fn answer_from_history(
+        &self,
+        flow: Flow,
+        mut applied: Applied,
+        proposal: Bytes,
+        history: Option<View>,
+    ) -> Result<Written, RequestError> {
+        let (Some(before), Ok(proposal)) = (applied.revision_before, decode_proposal(proposal))
+        else {
+            // A leader of release 0.2.0 has built it within its own limits.
+            let share = self.budgets.committed.try_take(applied.answer_bytes());
+            return Written::whole(applied, share.unwrap_or_default());
         };
-        self.cover(applied, share)
+        applied.drop_answer();
+        let view = self.cluster.view();
+        let view = history.map_or_else(|| view.clone(), |history| view.with_history_of(&history));
+        let query = WrittenAnswer(proposal.command, before);
+        match self.reader.answer_query(flow, &view, query).await {
+            Ok((answer, share))
+                if answer.revision == applied.revision && view.at() >= applied.log_id =>
+            {
+                applied.outcome = Ok(answer.outline);
+                Ok(Written { applied, keys: Some(answer.keys), share })
+            }
+            _ => Written::whole(applied, Share::default()),
+        }
     }
 
     /// Refuses deletes whose tombstones do not fit on a quorum: no compaction could follow them. Small ones always pass.
@@ -321,7 +382,7 @@ impl Writer {
         self.reader.checked(view.recall(proposal))?;
         // A single put or delete passes over its keys once, however many there are.
         let limit = if matches!(proposal.command, Command::Txn(_)) { Cost::TXN } else { Cost::ANY };
-        let limit = limit.with_memory(self.budgets.answer_bytes_max);
+        let limit = limit.with_memory(self.budgets.answer_bytes_max());
         let proposal = Arc::clone(proposal);
         let read = Arc::new(move |view: &View, access| view.foresee(&proposal, access));
         match self.reader.measured(flow, view, limit, &read).await? {
@@ -329,40 +390,14 @@ impl Writer {
             (None, used) => Err(excess(used, limit).into()),
         }
     }
-
-    /// Finds the memory for an answer that is larger than foreseen. Without any, the client learns only that the write
-    /// was applied.
-    fn cover(
-        &self,
-        mut applied: Applied,
-        mut share: Share,
-    ) -> Result<(Applied, Share), RequestError> {
-        applied.hold = Hold::default();
-        let bytes = applied.answer_bytes();
-        if bytes > share.bytes() {
-            let found = self.budgets.answers.try_take(bytes);
-            let found = found.or_else(|| self.budgets.committed.try_take(bytes));
-            share = found.ok_or(Rejection::AnswerNotKept { revision: applied.revision })?;
-        }
-        share.shrink(bytes);
-        Ok((applied, share))
-    }
 }
 
-/// Proposes the compressed form of a proposal if there is one, and the plain form if its dictionary was removed meanwhile.
-async fn propose(
-    proposer: &Proposer,
-    demand: Demand,
-    plain: Bytes,
-    compressed: Option<Bytes>,
-) -> Result<Applied, RequestError> {
-    if let Some(compressed) = compressed {
-        match proposer.propose(demand, compressed).await {
-            Err(RequestError::Rejected(Rejection::NotDecompressed)) => {}
-            outcome => return outcome,
-        }
+fn may_return_keys(command: &Command) -> bool {
+    match command {
+        Command::Put(put) => put.prev_kv,
+        Command::DeleteRange(delete) => delete.prev_kv,
+        command => matches!(command, Command::Txn(_)),
     }
-    proposer.propose(demand, plain).await
 }
 
 /// Rations the writes of all users without a role. As in etcd, they may grant and revoke leases, although they can attach

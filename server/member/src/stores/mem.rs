@@ -202,7 +202,7 @@ impl NewStore for New {
         let store = MemStore::new();
         store.commit(&Checkpoint {
             meta,
-            blocks: self.blocks,
+            blocks: self.blocks.into_iter().map(|(id, block)| (id, block.into())).collect(),
             rows: self.rows,
             freed: Vec::new(),
         })?;

@@ -20,6 +20,7 @@ use kvd_storage::space::SpaceWatch;
 use kvd_storage::split_store::SplitStore;
 use kvd_telemetry::metrics::Meters;
 
+use crate::memory::{Memory, Use};
 use crate::stores::turns::Turn;
 use crate::stores::{FinishedStore, LiveState, NewStore, Renewal, Renewed, Stores};
 use crate::threads::{Threads, drop_aside};
@@ -59,6 +60,7 @@ impl SledStores {
     pub fn open(
         data_dir: DataDir,
         volume: Arc<SpaceWatch>,
+        memory: &Memory,
         meters: &Meters,
     ) -> Result<(Self, LiveState), OpenError> {
         let (syncs, room, plan) =
@@ -68,6 +70,7 @@ impl SledStores {
             rest: Arc::new(rest),
             room: Arc::new(move |bytes| room.make_room(bytes)),
             plan: Arc::new(move || plan.plan()),
+            cache_bytes: memory.bytes(Use::StoreCache),
         };
         let (data_dir, allows_shards) = (Mutex::new(data_dir), AtomicBool::new(false));
         let shared = Arc::new(Shared { data_dir, options, volume, allows_shards });
@@ -368,7 +371,12 @@ mod tests {
         let (cluster, member) = (ClusterId(1), MemberId(2));
         let identity = Identity { cluster, member, incarnation: Incarnation(3) };
         let data_dir = DataDir::open_or_create(disk, folder.path(), Some(identity)).unwrap();
-        let opened = SledStores::open(data_dir, SpaceWatch::for_tests(), &Meters::default());
+        let opened = SledStores::open(
+            data_dir,
+            SpaceWatch::for_tests(),
+            &Memory::ample(),
+            &Meters::default(),
+        );
         let (stores, turns) = (opened.unwrap().0, Turns::default());
         let copy = stores.renew(turns.take_if_free().unwrap()).unwrap();
         assert!(turns.take_if_free().is_none());

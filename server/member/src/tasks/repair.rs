@@ -25,6 +25,7 @@ use tonic::Code;
 use self::verdict::{Own, Said, Verdict, verdict};
 use super::reclaim::fatal;
 use crate::apply::{Applier, Repack};
+use crate::error::Unavailable;
 use crate::fatal::{FatalSignal, Restart};
 use crate::peer::pool::{CallError, Lane, Peers};
 use crate::raft::Checkpoints;
@@ -65,7 +66,7 @@ impl Repair {
             let repaired = damage.repaired();
             match damage.round(self.round()).await {
                 Err(error @ ReclaimError::Fatal(_)) => {
-                    // During the replay of the log, nobody would see that the task has ended.
+                    // The supervisor does not run yet during the replay of the log.
                     self.fatal.raise(error.clone());
                     return Err(error);
                 }
@@ -171,14 +172,13 @@ impl Repair {
         }
         let (disk, wal) = (Arc::clone(&self.disk), self.wal.clone());
         let view = self.applier.published().view();
-        self.blocking(move || {
-            // The log goes on meanwhile, so a segment may vanish.
-            let remains =
-                Remains::read(Arc::clone(&disk), &wal).or_else(|_| Remains::read(disk, &wal));
-            remains.iter().for_each(|remains| remains.offer_puts(&view, &mut holes));
-            holes
+        let search =
+            move || Remains::read(disk, &wal)?.offer_puts(&view, &mut holes).map(|()| holes);
+        // The log may have the last copy of a value, so a failed search must not lead to a verdict.
+        self.blocking(search).await?.map_err(|error| {
+            tracing::warn!(%error, "the log could not be searched for damaged values");
+            Unavailable::Damaged.into()
         })
-        .await
     }
 
     fn judge(&self, stub: &Record, heard: &Heard) -> Verdict {

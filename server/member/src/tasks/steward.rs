@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -26,7 +27,7 @@ pub(super) async fn run(
     mut outgrown: Outgrown,
     stores: Arc<dyn Stores>,
 ) {
-    let Cluster { raft, peers, handovers, .. } = &cluster;
+    let Cluster { raft, peers, handovers, budgets, .. } = &cluster;
     let (mut leads, mut probed) = (raft.leadership_changes(), peers.probed());
     let (mut handing_over, mut standing) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
     let (mut judge, mut now, mut judged_at) = (Judge::default(), Duration::ZERO, Instant::now());
@@ -64,6 +65,9 @@ pub(super) async fn run(
         handovers.conclude();
         handovers.set_sick(verdict.sick);
         news.tell(lead, &situation);
+        let writers =
+            Vec::from_iter(peers.table().values().filter_map(|it| peers.present(it)?.writers));
+        budgets.writes.note_others(writers.into_iter());
         if giving_up.is_terminated()
             && let Some(attempt) = outgrown.look(&situation, now)
         {
@@ -72,6 +76,7 @@ pub(super) async fn run(
         if !is_upgraded && lead.known().is_some() && cluster.is_upgraded() {
             is_upgraded = true;
             stores.allow_shards();
+            budgets.all_build_answers.store(true, Ordering::Relaxed);
         }
 
         let tick = situation.timing.tick();

@@ -27,13 +27,14 @@ pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     folder: &Path,
     segment_bytes: u64,
+    tail_bytes: usize,
     random: &Random,
 ) -> Result<(RaftLog, Flusher), LogError> {
     let random = Arc::clone(random);
     let options = Options {
         segment_bytes,
         spares: 2,
-        tail_bytes: 8 << 20,
+        tail_bytes,
         frame_bytes_max: 4 << 20,
         nonce: Box::new(move || draw(&random)),
     };

@@ -8,11 +8,16 @@ use kvd_net::Client;
 use crate::budget::{Budget, Share};
 use crate::fair::Flow;
 
+/// Bytes from which a batch is sent without a copy for each stream.
+const SHARED_BYTES_MIN: usize = 8 << 10;
+
 /// Events in the wire format of `WatchResponse.events`, encoded once for all watchers of them.
 #[derive(Debug)]
 pub struct Batch {
     /// The events, in order.
     pub events: Arc<[Bytes]>,
+    /// The same bytes in one piece, if they are worth sharing between streams.
+    pub joined: Option<Bytes>,
     /// Their total size.
     pub bytes: usize,
     share: OnceLock<Share>,
@@ -22,9 +27,30 @@ pub struct Batch {
 
 impl Batch {
     /// A batch of encoded events.
-    pub fn new(events: Vec<Bytes>) -> Arc<Self> {
+    pub fn new(mut events: Vec<Bytes>) -> Arc<Self> {
         let bytes = events.iter().map(Bytes::len).sum();
-        Arc::new(Self { events: events.into(), bytes, share: OnceLock::new(), _shared: None })
+        let joined = (bytes >= SHARED_BYTES_MIN).then(|| match &events[..] {
+            [only] => only.clone(),
+            several => several.concat().into(),
+        });
+        if let Some(mut rest) = joined.clone() {
+            events.iter_mut().for_each(|event| *event = rest.split_to(event.len()));
+        }
+        Arc::new(Self {
+            events: events.into(),
+            joined,
+            bytes,
+            share: OnceLock::new(),
+            _shared: None,
+        })
+    }
+
+    /// Keeps a share that was taken before the batch was read, if it is large enough.
+    pub(super) fn take_over(&self, mut share: Share) {
+        if share.bytes() >= self.bytes as u64 {
+            share.shrink(self.bytes as u64);
+            self.share.get_or_init(|| share);
+        }
     }
 
     /// Whether the batch has its share, or gets it without waiting.
@@ -35,10 +61,9 @@ impl Batch {
 
     /// Waits for the batch's share, however long that takes: a watch is never refused its events.
     pub(super) async fn cover(&self, budget: &Budget) {
-        while self.share.get().is_none() {
-            if let Ok(share) = budget.take(Flow::OWN, self.bytes as u64).await {
-                self.share.get_or_init(|| share);
-            }
+        if self.share.get().is_none() {
+            let share = budget.take_whenever(Flow::OWN, self.bytes as u64).await;
+            self.share.get_or_init(|| share);
         }
     }
 
@@ -46,8 +71,8 @@ impl Batch {
     pub(super) fn sent_to(self: Arc<Self>, client: Option<&Client>) -> Arc<Self> {
         let Some(mut share) = self.share.get().and_then(Share::another_holder) else { return self };
         share.wait_for(client);
-        let (events, bytes) = (Arc::clone(&self.events), self.bytes);
-        Arc::new(Self { events, bytes, share: share.into(), _shared: Some(self) })
+        let (events, joined, bytes) = (Arc::clone(&self.events), self.joined.clone(), self.bytes);
+        Arc::new(Self { events, joined, bytes, share: share.into(), _shared: Some(self) })
     }
 }
 

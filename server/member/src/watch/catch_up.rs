@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_core::event::{Event, EventKind};
-use kvd_core::ids::Revision;
+use kvd_core::ids::{ChangeId, Revision};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::{Fatal, Lost};
 use kvd_core::view::{Access, ReadError, View};
@@ -16,9 +17,10 @@ use kvd_core::watch::{Matcher, encode_event};
 
 use super::batch::Batch;
 use super::classes::ClassKey;
-use super::hub::{ScanResult, Unreadable, Wanted, WatcherKey};
+use super::hub::{Found, ScanResult, Unreadable, Wanted, WatcherKey};
+use super::large::LargeRevision;
 use super::request::Interest;
-use crate::limits::{CATCH_UP_BYTES, CATCH_UP_CHANGES, CATCH_UP_REVISIONS};
+use crate::limits::{CATCH_UP_BYTES, CATCH_UP_CHANGES, CATCH_UP_REVISIONS, REVISION_BYTES_MAX};
 
 /// Bytes that an event takes in the lists of each class that wants it.
 const LISTED_BYTES: usize = 128;
@@ -47,8 +49,6 @@ pub(super) struct Manner {
     pub(super) access: Access,
     /// The most bytes for each watcher, unless one revision has more.
     pub(super) offer_bytes: usize,
-    /// The most memory for all events of the scan, even within one revision.
-    pub(super) bytes_max: usize,
 }
 
 /// Reads history for these watchers, starting at the lowest revision that one of them needs.
@@ -105,14 +105,20 @@ pub(super) fn scan(
                 from = classes[0].watchers.iter().map(|(_, next)| *next).min().unwrap_or(from);
             }
             Reached::Overflow(at) => {
-                for (watcher, next) in classes.into_iter().flat_map(|class| class.watchers) {
-                    found.push(match next <= at {
-                        true => {
-                            ScanResult { watcher, events: None, read: Err(Unreadable::TooLarge) }
-                        }
-                        false => unread((watcher, next)),
-                    });
-                }
+                let Gathered { interest, watchers, .. } = classes.remove(0);
+                let large = match LargeRevision::measure(view, at, &interest) {
+                    Err(ReadError::Lost(lost)) => Err(lost),
+                    measured => Ok(Arc::new(measured?)),
+                };
+                found.extend(watchers.into_iter().map(|(watcher, next)| match large.clone() {
+                    _ if next > at => unread((watcher, next)),
+                    Ok(large) => {
+                        ScanResult { watcher, events: Some(Found::Large(large)), read: Ok(at) }
+                    }
+                    Err(lost) => {
+                        ScanResult { watcher, events: None, read: Err(Unreadable::Lost(lost)) }
+                    }
+                }));
                 return Ok(found);
             }
         }
@@ -137,12 +143,13 @@ fn gather(
     from: Revision,
     matcher: &Matcher<Vec<usize>>,
     classes: &mut [Gathered],
-    Manner { access, bytes_max, .. }: Manner,
+    Manner { access, .. }: Manner,
 ) -> Result<Reached, ReadError> {
     let (mut bytes, mut changes, mut revisions) = (0, 0, 0);
     let mut last = None;
     let (mut reached, mut memory) = (Reached::End(view.revision()), 0);
-    let visited = view.scan_with_losses(from, view.revision(), access, &mut |event| {
+    let start = ChangeId { main: from, sub: 0 };
+    let visited = view.scan_with_losses(start, view.revision(), access, &mut |event| {
         let main = event.as_ref().map_or_else(|lost| lost.revision, |event| event.change.main);
         if last.is_some_and(|last| last != main) {
             revisions += 1;
@@ -168,7 +175,13 @@ fn gather(
                 }
             }),
         }
-        if memory <= bytes_max {
+        // A read from memory holds the hub's lock, so it leaves a large revision to the next turn.
+        if access == Access::Memory
+            && (memory > REVISION_BYTES_MAX || changes > 2 * CATCH_UP_CHANGES)
+        {
+            return Err(ReadError::Miss);
+        }
+        if memory <= REVISION_BYTES_MAX {
             return Ok(ControlFlow::Continue(()));
         }
         for class in classes.iter_mut() {
@@ -237,7 +250,7 @@ fn hand_out(class: &Gathered, read: Revision, bytes_max: usize, found: &mut Vec<
             let whole = class.events.partition_point(|(revision, _)| *revision <= read).max(start);
             let (end, read) = cut(&class.events[start..whole], read, bytes_max);
             let events = class.events[start..start + end].iter().map(|(_, event)| event.clone());
-            ((end > 0).then(|| Batch::new(events.collect())), read)
+            ((end > 0).then(|| Found::Read(Batch::new(events.collect()))), read)
         };
         let (events, read) = known.entry((start, read)).or_insert_with(cut).clone();
         // A watcher that starts after the scanned part makes no progress.

@@ -20,16 +20,16 @@ use kvd_core::range::KeyRange;
 use super::batch::Batch;
 use super::classes::{ClassKey, Classes};
 use super::lagging::Lagging;
+use super::large::LargeRevision;
 use super::outbox::{Message, Outbox};
 use super::request::{Create, Interest, WatchId};
 use crate::budget::Budget;
 use crate::fair::{Flow, Kind};
-use crate::limits::WATCHERS_PER_STREAM_MAX;
 use crate::{Caller, User};
 
 pub(crate) use self::deliver::{Delivering, Delivery};
 
-/// The reason for refusing a watch beyond a limit.
+/// The reason for refusing a watch that memory has no room for.
 pub const TOO_MANY: &str = "etcdserver: too many requests";
 
 /// Identifies a stream.
@@ -120,9 +120,16 @@ pub(crate) struct Wanted {
 pub(crate) struct ScanResult {
     pub(crate) watcher: WatcherKey,
     /// The events for this watcher, if there were any.
-    pub(crate) events: Option<Arc<Batch>>,
+    pub(crate) events: Option<Found>,
     /// The last revision that the scan covered.
     pub(crate) read: Result<Revision, Unreadable>,
+}
+
+/// Events that a scan has found.
+#[derive(Clone, Debug)]
+pub(crate) enum Found {
+    Read(Arc<Batch>),
+    Large(Arc<LargeRevision>),
 }
 
 /// Why a watcher cannot get the revision that it needs next.
@@ -130,8 +137,6 @@ pub(crate) struct ScanResult {
 pub(crate) enum Unreadable {
     /// It is before this compaction mark.
     Compacted(Revision),
-    /// Its events take more memory than a response may.
-    TooLarge,
     /// The value of one of its events is lost.
     Lost(Box<Lost>),
 }
@@ -227,8 +232,6 @@ impl Hub {
             "mvcc: watcher range is empty"
         } else if create.id.is_some_and(|id| target.watchers.contains_key(&id)) {
             "mvcc: duplicate watch ID provided on the WatchStream"
-        } else if target.watchers.len() >= WATCHERS_PER_STREAM_MAX {
-            TOO_MANY
         } else {
             return self.register(stream, caller, create);
         };

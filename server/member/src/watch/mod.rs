@@ -16,6 +16,7 @@ mod catch_up;
 mod classes;
 mod hub;
 mod lagging;
+mod large;
 mod outbox;
 mod request;
 mod rights;
@@ -33,20 +34,18 @@ use kvd_telemetry::metrics::WatchMeters;
 use tokio::sync::{Notify, watch};
 
 use self::catch_up::Manner;
-use self::hub::{Delivering, Delivery, Hub, ScanResult};
+use self::hub::{Delivering, Delivery, Found, Hub, ScanResult};
 use self::outbox::Waiting;
 use crate::apply::Published;
 use crate::apply::feed::{Changes, Feed};
 use crate::budget::{Budget, Budgets};
 use crate::damage::Damage;
-use crate::limits::{
-    CATCH_UP_OFFER_BYTES, DELIVERIES_PER_TURN, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
-};
+use crate::limits::{CATCH_UP_OFFER_BYTES, DELIVERIES_PER_TURN, WATCH_STREAM_BYTES_MIN};
 use crate::threads::ReaderPool;
 
 pub use self::batch::Batch;
 pub use self::hub::{Counts, TOO_MANY};
-pub use self::outbox::Message;
+pub use self::outbox::{Framing, Message};
 pub use self::request::{Create, Interest, WatchId};
 pub use self::rights::{INVALID_TOKEN, OLD_REVISION};
 pub use self::stream::{WatchMessages, WatchStream};
@@ -61,8 +60,6 @@ pub(crate) struct Watches {
     meters: WatchMeters,
     waiting: Arc<Waiting>,
     budget: Budget,
-    /// The most memory for the events of one revision.
-    revision_bytes_max: usize,
     /// The last revision that the hub has handled.
     revision: watch::Sender<Revision>,
     /// Notified when a watcher is behind and its stream has room.
@@ -86,13 +83,12 @@ impl Watches {
         Self {
             hub: Mutex::new(Hub::new(revision, budget.clone())),
             budget,
-            revision_bytes_max: usize::try_from(budgets.answer_bytes_max).unwrap_or(usize::MAX),
             feed,
             published,
             readers,
             damage,
             meters,
-            waiting: Arc::default(),
+            waiting: Arc::new(Waiting::new(budgets.memory.clone())),
             revision: watch::Sender::new(revision),
             behind: Notify::new(),
             ends_watches,
@@ -253,10 +249,14 @@ impl Watches {
             let found = found.map_err(ReadError::into_fatal)?;
             let mut covered = Vec::with_capacity(found.len());
             for one in found {
-                if let Some(batch) = one.events.as_ref().filter(|it| !it.is_covered(&self.budget)) {
-                    // The batches so far may hold the memory that this one needs.
-                    self.deliver_scanned(std::mem::take(&mut covered), current)?;
-                    batch.cover(&self.budget).await;
+                match &one.events {
+                    Some(Found::Read(batch)) if !batch.is_covered(&self.budget) => {
+                        // The batches so far may hold the memory that this one needs.
+                        self.deliver_scanned(std::mem::take(&mut covered), current)?;
+                        batch.cover(&self.budget).await;
+                    }
+                    Some(Found::Large(large)) => large.release_later(),
+                    _ => {}
                 }
                 covered.push(one);
             }
@@ -293,9 +293,9 @@ impl Watches {
 
     /// How to scan: each watcher is offered less if much data waits in all streams already.
     fn manner(&self, access: Access) -> Manner {
-        let is_full = self.waiting.bytes() > WATCH_BYTES_MAX;
+        let is_full = !self.waiting.has_room_for(0);
         let offer_bytes = if is_full { WATCH_STREAM_BYTES_MIN } else { CATCH_UP_OFFER_BYTES };
-        Manner { access, offer_bytes, bytes_max: self.revision_bytes_max }
+        Manner { access, offer_bytes }
     }
 
     /// Announces the hub's revision, and wakes the task that reads history if a watcher needs it.

@@ -11,11 +11,11 @@ use kvd_net::Client;
 use tokio::sync::Notify;
 
 use super::batch::Batch;
+use super::large::LargeEvents;
 use super::request::WatchId;
 use crate::error::Unavailable;
-use crate::limits::{
-    WATCH_ANSWERS_MAX, WATCH_BYTES_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_BYTES_MIN,
-};
+use crate::limits::{WATCH_ANSWERS_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_BYTES_MIN};
+use crate::memory::{Memory, Use};
 
 /// Bytes that a message counts besides its events.
 const MESSAGE_OVERHEAD: usize = 128;
@@ -62,8 +62,8 @@ pub enum Message {
         revision: Revision,
         /// The events.
         batch: Arc<Batch>,
-        /// Whether the client accepts a large response in parts.
-        may_fragment: bool,
+        /// How they make up responses.
+        framing: Framing,
     },
     /// All events up to the revision were sent.
     Progress {
@@ -74,48 +74,88 @@ pub enum Message {
     },
 }
 
-impl Message {
+/// How a batch of events belongs to responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Framing {
+    /// It has whole revisions.
+    Whole {
+        /// Whether the client accepts a large response in fragments.
+        may_fragment: bool,
+    },
+    /// It is one fragment of a large revision.
+    Fragment {
+        /// Whether the revision ends with it.
+        is_last: bool,
+    },
+    /// It begins one response with a large revision.
+    Begins {
+        /// The bytes of the batches that follow.
+        later_bytes: u64,
+    },
+    /// It continues that response.
+    Continues,
+}
+
+/// An item of the queue.
+#[derive(Debug)]
+pub(crate) enum Queued {
+    Message(Message),
+    Large(LargeEvents),
+}
+
+impl From<Message> for Queued {
+    fn from(message: Message) -> Self {
+        Self::Message(message)
+    }
+}
+
+impl Queued {
     fn is_answer(&self) -> bool {
-        matches!(self, Self::Created { .. } | Self::Refused { .. } | Self::Canceled { .. })
+        use Message::{Canceled, Created, Refused};
+        matches!(self, Self::Message(Created { .. } | Refused { .. } | Canceled { .. }))
+    }
+
+    fn batch(&self) -> Option<&Batch> {
+        if let Self::Message(Message::Events { batch, .. }) = self { Some(batch) } else { None }
     }
 
     fn bytes(&self) -> usize {
-        match self {
-            Self::Events { batch, .. } => MESSAGE_OVERHEAD + batch.bytes,
-            _ => MESSAGE_OVERHEAD,
-        }
+        MESSAGE_OVERHEAD + self.batch().map_or(0, |batch| batch.bytes)
     }
 
     fn events(&self) -> usize {
-        match self {
-            Self::Events { batch, .. } => batch.events.len(),
-            _ => 0,
-        }
+        self.batch().map_or(0, |batch| batch.events.len())
     }
 }
 
 /// Counts the bytes and events that wait in all streams of a member.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Waiting {
+    memory: Memory,
     bytes: AtomicUsize,
     events: AtomicUsize,
 }
 
 impl Waiting {
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+    pub(crate) fn new(memory: Memory) -> Self {
+        Self { memory, bytes: AtomicUsize::new(0), events: AtomicUsize::new(0) }
+    }
+
+    /// Whether so many more bytes fit. Otherwise each stream is held to its minimum.
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        self.bytes.load(Ordering::Relaxed) + bytes <= self.memory.size(Use::Outboxes)
     }
 
     pub(crate) fn events(&self) -> usize {
         self.events.load(Ordering::Relaxed)
     }
 
-    fn add(&self, message: &Message) {
+    fn add(&self, message: &Queued) {
         self.bytes.fetch_add(message.bytes(), Ordering::Relaxed);
         self.events.fetch_add(message.events(), Ordering::Relaxed);
     }
 
-    fn remove(&self, message: &Message) {
+    fn remove(&self, message: &Queued) {
         self.bytes.fetch_sub(message.bytes(), Ordering::Relaxed);
         self.events.fetch_sub(message.events(), Ordering::Relaxed);
     }
@@ -133,7 +173,7 @@ pub(crate) struct Outbox {
 
 #[derive(Debug, Default)]
 struct Queue {
-    messages: VecDeque<Message>,
+    messages: VecDeque<Queued>,
     bytes: usize,
     /// Messages that answer a request.
     answers: usize,
@@ -147,7 +187,7 @@ struct Queue {
 #[derive(Debug)]
 pub(crate) enum Taken {
     /// The next message, and whether a watcher waits for the room that it left.
-    Message(Message, bool),
+    Next(Queued, bool),
     /// The stream has ended, for this reason.
     Ended(Unavailable),
 }
@@ -158,8 +198,8 @@ impl Outbox {
     }
 
     /// Adds a message if there is room for it.
-    pub(crate) fn offer(&self, mut message: Message) -> bool {
-        let mut queue = self.lock();
+    pub(crate) fn offer(&self, message: impl Into<Queued>) -> bool {
+        let (mut queue, mut message) = (self.lock(), message.into());
         if queue.ended.is_some() {
             // The stream has ended, so the client will not take the message.
             return true;
@@ -168,7 +208,7 @@ impl Outbox {
             queue.starved = true;
             return false;
         }
-        if let Message::Events { batch, .. } = &mut message {
+        if let Queued::Message(Message::Events { batch, .. }) = &mut message {
             *batch = Arc::clone(batch).sent_to(self.client.as_deref());
         }
         self.push(queue, message);
@@ -187,7 +227,7 @@ impl Outbox {
     pub(crate) fn answer(&self, message: Message) {
         let mut queue = self.lock();
         queue.answers += 1;
-        self.push(queue, message);
+        self.push(queue, message.into());
     }
 
     /// Waits until the client has taken enough answers that another one fits.
@@ -231,18 +271,17 @@ impl Outbox {
         }
         let has_room = queue.starved && queue.bytes <= WATCH_STREAM_BYTES_MAX / 2;
         queue.starved &= !has_room;
-        Poll::Ready(Taken::Message(message, has_room))
+        Poll::Ready(Taken::Next(message, has_room))
     }
 
     fn fits(&self, queue: &Queue, bytes: usize) -> bool {
         let own = queue.bytes + bytes;
-        let all = self.waiting.bytes() + bytes;
         let within = own <= WATCH_STREAM_BYTES_MAX
-            && (own <= WATCH_STREAM_BYTES_MIN || all <= WATCH_BYTES_MAX);
+            && (own <= WATCH_STREAM_BYTES_MIN || self.waiting.has_room_for(bytes));
         within || queue.messages.is_empty()
     }
 
-    fn push(&self, mut queue: MutexGuard<'_, Queue>, message: Message) {
+    fn push(&self, mut queue: MutexGuard<'_, Queue>, message: Queued) {
         queue.bytes += message.bytes();
         self.waiting.add(&message);
         queue.messages.push_back(message);

@@ -2,13 +2,13 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
-use futures_util::Stream;
+use futures_util::stream::{BoxStream, Stream, StreamExt as _};
 
 use super::Watches;
 use super::hub::StreamKey;
-use super::outbox::{Message, Outbox, Taken};
+use super::outbox::{Message, Outbox, Queued, Taken};
 use super::request::{Create, WatchId};
 use crate::Caller;
 use crate::apply::feed;
@@ -26,6 +26,8 @@ pub struct WatchStream {
 /// The messages to the client. Dropping this ends all watches of the stream.
 pub struct WatchMessages {
     stream: WatchStream,
+    /// The rest of a large revision, which comes before all that is queued.
+    chunks: Option<BoxStream<'static, Result<Message, Unavailable>>>,
     _events_are_kept: feed::Interest,
 }
 
@@ -36,7 +38,11 @@ impl WatchStream {
         let outbox = Arc::new(Outbox::new(Arc::clone(&watches.waiting), caller.client.clone()));
         let key = watches.hub().open(Arc::clone(&outbox));
         let stream = Self { watches: Arc::clone(watches), outbox, key, caller };
-        let messages = WatchMessages { stream: stream.clone(), _events_are_kept: events_are_kept };
+        let messages = WatchMessages {
+            stream: stream.clone(),
+            chunks: None,
+            _events_are_kept: events_are_kept,
+        };
         (stream, messages)
     }
 
@@ -102,17 +108,29 @@ impl Stream for WatchMessages {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Message, Unavailable>>> {
-        let WatchStream { watches, outbox, key, .. } = &self.stream;
-        match outbox.poll_next(context) {
-            Poll::Ready(Taken::Message(message, made_room)) => {
-                if made_room {
-                    watches.hub().drained(*key);
-                    watches.behind.notify_one();
+        let Self { stream: WatchStream { watches, outbox, key, caller }, chunks, .. } =
+            self.get_mut();
+        loop {
+            if let Some(large) = chunks {
+                match ready!(large.poll_next_unpin(context)) {
+                    None => *chunks = None,
+                    chunk => return Poll::Ready(chunk),
                 }
-                Poll::Ready(Some(Ok(message)))
             }
-            Poll::Ready(Taken::Ended(reason)) => Poll::Ready(Some(Err(reason))),
-            Poll::Pending => Poll::Pending,
+            let (queued, made_room) = match ready!(outbox.poll_next(context)) {
+                Taken::Next(queued, made_room) => (queued, made_room),
+                Taken::Ended(reason) => return Poll::Ready(Some(Err(reason))),
+            };
+            if made_room {
+                watches.hub().drained(*key);
+                watches.behind.notify_one();
+            }
+            match queued {
+                Queued::Message(message) => return Poll::Ready(Some(Ok(message))),
+                Queued::Large(large) => {
+                    *chunks = Some(large.chunks(Arc::clone(watches), caller.client.clone()));
+                }
+            }
         }
     }
 }

@@ -12,7 +12,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::Caller;
-use crate::limits::{FEED_BYTES_MAX, WATCH_STREAM_BYTES_MAX};
+use crate::limits::WATCH_STREAM_BYTES_MAX;
+use crate::memory::{Memory, Use};
 
 use self::client::Client;
 use self::scene::{Scene, create, put};
@@ -140,8 +141,8 @@ async fn a_client_that_does_not_read_catches_up_later() {
         other.take_all(scene.revision).await;
     }
     assert_eq!(scene.watches.counts().lagging, 1, "only the slow one is behind");
-    let waiting = scene.watches.waiting.bytes();
-    assert!(waiting <= WATCH_STREAM_BYTES_MAX, "{waiting} bytes wait");
+    let waiting = scene.watches.pending_events();
+    assert!(waiting <= 10, "{waiting} events wait");
     slow.take_all(scene.revision).await;
     slow.check(&scene.model, scene.revision);
     other.check(&scene.model, scene.revision);
@@ -155,7 +156,7 @@ async fn a_gap_in_the_feed_is_read_from_history() {
     let mut client = Client::new(&scene);
     client.create(create(KeyRange::all(), None)).await;
     let key = Bytes::from_static(b"k");
-    let value = Bytes::from(vec![b'v'; FEED_BYTES_MAX / 100]);
+    let value = Bytes::from(vec![b'v'; Memory::ample().size(Use::Feed) / 100]);
     // These are three slices.
     let commands = (0..150).map(|_| Command::Put(put(&key, value.clone())));
     scene.apply(commands.collect()).await;

@@ -25,13 +25,13 @@ pub struct Age {
 
 impl Age {
     /// Serves a connection to its end. `end` makes it end after the running requests.
-    pub(super) async fn limit<C: Future<Output = hyper::Result<()>>>(
+    pub(super) async fn limit<E, C: Future<Output = Result<(), E>>>(
         self,
         mut connection: Pin<&mut C>,
         end: fn(Pin<&mut C>),
         shutdown: &Shutdown,
         dismissal: Option<&Dismissal>,
-    ) -> hyper::Result<()> {
+    ) -> Result<(), E> {
         let is_old = tokio::select! {
             // The connection is polled first, so that it reads a request that has arrived. If it had read nothing, the
             // end would close it without an answer.

@@ -49,6 +49,16 @@ struct Buffered<T> {
     read: usize,
     /// Number of bytes that the connection handed over in this poll.
     handed: usize,
+    /// When the last bytes were read.
+    heard: Instant,
+}
+
+impl<T: Send + 'static> Gathered<T> {
+    /// Tells when the last bytes were read.
+    pub(super) fn heard(&self) -> impl Fn() -> Instant + Send + use<T> {
+        let shared = Arc::clone(&self.0);
+        move || lock(&shared).heard
+    }
 }
 
 /// Runs a connection over `io`. `serve` creates its future from the buffered side.
@@ -61,7 +71,8 @@ where
     T: AsyncRead + AsyncWrite + Unpin,
     F: Future,
 {
-    let buffered = Buffered { io, waiting: Vec::new(), written: 0, read: 0, handed: 0 };
+    let buffered =
+        Buffered { io, waiting: Vec::new(), written: 0, read: 0, handed: 0, heard: Instant::now() };
     let shared = Arc::new(Mutex::new(buffered));
     let mut connection = pin!(serve(Gathered(Arc::clone(&shared))));
     let mut patience = pin!(tokio::time::sleep(PING_PATIENCE));
@@ -200,7 +211,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
         }
         let before = into.filled().len();
         let read = Pin::new(&mut buffered.io).poll_read(context, into);
-        buffered.read += into.filled().len() - before;
+        if into.filled().len() > before {
+            buffered.read += into.filled().len() - before;
+            buffered.heard = Instant::now();
+        }
         read
     }
 }

@@ -10,7 +10,6 @@ use kvd_tls::{Accepted, Acceptor, Cause, Certificate, Refusal};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::Services;
 use super::begun::{Begun, Speech};
 use super::connections_max;
 use super::farewell::farewell;
@@ -18,6 +17,7 @@ use super::handshakes::Handshakes;
 use super::limits::{HANDSHAKE_DEADLINE, LINGER_DEADLINE};
 use super::origin;
 use super::refusals::Refusals;
+use super::{HandshakeThread, Services};
 use crate::Client;
 use crate::encryption::warn_of;
 use crate::transport::{BoxFuture, BoxIo};
@@ -55,6 +55,7 @@ pub struct Guard {
     /// Decides whether a certificate is a member's, if only members may connect.
     pub(super) members: Option<Screen>,
     handshakes: Arc<Handshakes>,
+    thread: HandshakeThread,
     refusals: Arc<Refusals>,
     meters: TlsMeters,
 }
@@ -77,7 +78,23 @@ impl Guard {
     ) -> Self {
         let handshakes = Arc::new(Handshakes::new(connections_max()));
         let refusals = Arc::new(Refusals::new(endpoint, meters.clone()));
-        Self { tls, takes_plain: false, checks_origin, members: None, handshakes, refusals, meters }
+        let thread = HandshakeThread::Same;
+        Self {
+            tls,
+            takes_plain: false,
+            checks_origin,
+            members: None,
+            handshakes,
+            thread,
+            refusals,
+            meters,
+        }
+    }
+
+    /// Has this thread compute the handshakes.
+    #[must_use]
+    pub fn with_handshakes_on(self, thread: HandshakeThread) -> Self {
+        Self { thread, ..self }
     }
 
     /// The guard of the port with this URL; `None` if the URL asks for encryption and there is none.
@@ -155,7 +172,7 @@ impl Guard {
 
     async fn admit_encrypted(
         &self,
-        tls: &Acceptor,
+        tls: &Arc<Acceptor>,
         io: BoxIo,
         from: Option<IpAddr>,
         permit: Option<OwnedSemaphorePermit>,
@@ -164,8 +181,9 @@ impl Guard {
             let text = "too many clients have begun a handshake and not finished it";
             return Err(Refusal::new(Cause::TooMany, text).into());
         };
+        let handshake = self.thread.run(shake_hands(Arc::clone(tls), io, permit));
         let accepted = tokio::select! {
-            accepted = tokio::time::timeout(HANDSHAKE_DEADLINE, shake_hands(tls, io, permit)) => accepted,
+            accepted = tokio::time::timeout(HANDSHAKE_DEADLINE, handshake) => accepted,
             () = turn.is_taken() => {
                 let text = "the handshake was given up, because others wait for their turn";
                 return Err(Refusal::new(Cause::TooMany, text).into());
@@ -176,7 +194,10 @@ impl Guard {
             let text =
                 format!("the client did not finish the handshake within {HANDSHAKE_DEADLINE:?}");
             Refusal::new(Cause::TimedOut, text)
-        })??;
+        })?;
+        let no_thread =
+            |error| Refusal::new(Cause::TooMany, format!("no thread for the handshake: {error}"));
+        let accepted = accepted.map_err(no_thread)??;
         let Some(accepted) = accepted else { return Ok(None) };
         accepted.warnings.iter().for_each(|warning| warn_of(warning, &self.meters));
         let checked = match (&accepted.client, from) {
@@ -222,7 +243,7 @@ impl From<Refusal> for Refused {
 
 /// Encrypts a connection; `None` if it ended before it sent anything.
 async fn shake_hands(
-    tls: &Acceptor,
+    tls: Arc<Acceptor>,
     io: BoxIo,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Option<Accepted<Begun>>, Refused> {

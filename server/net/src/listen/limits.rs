@@ -23,16 +23,16 @@ pub(crate) const DESCRIPTOR_RESERVE: u64 = 150;
 /// The most client connections if the process may have any number of descriptors.
 pub const CONNECTIONS_MAX: usize = 65_536;
 
-/// Bytes that a client may send for one call ahead of what is read: what a request takes while it waits for its budget.
-/// About as many bytes of its answer are queued for a client that does not read.
-pub const STREAM_WINDOW_BYTES: u32 = 128 << 10;
+/// The fewest bytes that a client may send for one call ahead of what is read; the default of HTTP/2. A request takes its
+/// window while it waits for memory. About as many bytes of its answer are queued for a client that does not read.
+pub const STREAM_WINDOW_BYTES_MIN: u32 = (64 << 10) - 1;
 
-/// The same for members, whose snapshots must fill lines with a long delay.
-pub(crate) const PEER_STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The same where no budget decides: for members, whose snapshots must fill lines with a long delay, and for the gateway.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
 /// The same for a whole connection. It is more than all waiting requests may buffer; otherwise they would keep the rest
 /// of admitted requests from arriving, and wait for these in vain.
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 /// Bytes that an HTTP/2 connection reads before the others have their turn.
 pub(crate) const TURN_READ_BYTES: usize = 64 << 10;

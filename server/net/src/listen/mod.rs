@@ -10,6 +10,7 @@ mod farewell;
 mod gathered;
 mod guard;
 mod handshakes;
+mod http2;
 mod lenient;
 pub mod limits;
 mod origin;
@@ -25,8 +26,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use hyper::server::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use kvd_config::{Scheme, Url};
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -37,15 +38,15 @@ use self::begun::{Begun, HTTP2_PREFACE, Speech};
 use self::gathered::gathering;
 use self::guard::Admitted;
 pub use self::guard::{Endpoint, Guard, Screen};
+use self::http2::Http2;
 #[doc(hidden)]
 pub use self::lenient::Lenient;
 use self::services::Introducing;
 pub use self::services::{Answer, Services};
-pub use self::threads::{ConnectionThreads, tick};
+pub use self::threads::{ConnectionThreads, HandshakeThread, tick};
 use crate::listen::limits::{
-    ACCEPT_BACKOFF, CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, DESCRIPTOR_RESERVE, DRAIN_DEADLINE,
-    HEAD_BYTES_MAX, HEADERS_MAX, LAST_REQUEST_DEADLINE, LINGER_DEADLINE, METADATA_BYTES_MAX,
-    PEER_STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES, STREAMS_RESET_MAX,
+    ACCEPT_BACKOFF, CONNECTIONS_MAX, DESCRIPTOR_RESERVE, DRAIN_DEADLINE, HEAD_BYTES_MAX,
+    HEADERS_MAX, LAST_REQUEST_DEADLINE, LINGER_DEADLINE, STREAM_WINDOW_BYTES,
 };
 use crate::shutdown::Shutdown;
 use crate::transport::{Accepted, Listen, Net, listen_unix};
@@ -73,8 +74,8 @@ pub struct ConnectionLimits {
     pub connections_max: usize,
     /// Maximum number of concurrent requests per HTTP/2 connection.
     pub concurrent_streams_max: u32,
-    /// Bytes that are buffered for one request, in each direction.
-    pub stream_window_bytes: u32,
+    /// Bytes that a new connection buffers for one request, in each direction. Its [`Window`](crate::Window) may grow.
+    pub stream_window_bytes: Arc<dyn Fn() -> u32 + Send + Sync>,
     /// Time after which an idle HTTP/2 connection is pinged; `None` for never.
     pub keepalive_interval: Option<Duration>,
     /// Time after which a connection that does not answer a ping is closed.
@@ -100,7 +101,7 @@ impl ConnectionLimits {
         Self {
             connections_max: connections_max(),
             concurrent_streams_max,
-            stream_window_bytes: STREAM_WINDOW_BYTES,
+            stream_window_bytes: Arc::new(|| STREAM_WINDOW_BYTES),
             keepalive_interval,
             keepalive_timeout,
             age: Age::default(),
@@ -115,11 +116,7 @@ impl ConnectionLimits {
     pub fn of_peers() -> Self {
         let ping = Duration::from_secs(5);
         // Append streams never end by themselves, so waiting for them is useless.
-        Self {
-            drain_deadline: Duration::ZERO,
-            stream_window_bytes: PEER_STREAM_WINDOW_BYTES,
-            ..Self::new(u32::MAX, Some(ping), ping)
-        }
+        Self { drain_deadline: Duration::ZERO, ..Self::new(u32::MAX, Some(ping), ping) }
     }
 }
 
@@ -334,9 +331,11 @@ async fn connection(
     let served = async {
         match begun.speech() {
             Speech::Http2 if !limits.serves_http2 => Ok(()),
-            Speech::Http2 => http2(begun, services, &shutdown, &limits).await,
+            Speech::Http2 => Ok(http2(begun, services, &shutdown, &limits).await?),
             // The answer to anything else is that the request is malformed.
-            Speech::Http1 | Speech::Tls => http1(begun, services, &shutdown, &limits).await,
+            Speech::Http1 | Speech::Tls => {
+                anyhow::Ok(http1(begun, services, &shutdown, &limits).await?)
+            }
         }
     };
     let ended = tokio::select! {
@@ -381,28 +380,11 @@ async fn http2(
     services: Introducing,
     shutdown: &Shutdown,
     limits: &ConnectionLimits,
-) -> hyper::Result<()> {
+) -> Result<(), h2::Error> {
     gathering(Lenient::new(io, HTTP2_PREFACE.len()), async |io| {
-        let connection = std::pin::pin!(
-            http2::Builder::new(TokioExecutor::new())
-                .timer(TokioTimer::new())
-                // gRPC has no use for it, and both ends would pay for it in each call.
-                .auto_date_header(false)
-                .max_concurrent_streams(limits.concurrent_streams_max)
-                .max_header_list_size(METADATA_BYTES_MAX)
-                .max_pending_accept_reset_streams(STREAMS_RESET_MAX)
-                .max_local_error_reset_streams(STREAMS_RESET_MAX)
-                .initial_stream_window_size(limits.stream_window_bytes)
-                .max_send_buf_size(limits.stream_window_bytes as usize)
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .keep_alive_interval(limits.keepalive_interval)
-                .keep_alive_timeout(limits.keepalive_timeout)
-                .serve_connection(TokioIo::new(io), services)
-        );
-        limits
-            .age
-            .limit(connection, |it| it.graceful_shutdown(), shutdown, limits.dismissal.as_ref())
-            .await
+        let heard = io.heard();
+        let connection = std::pin::pin!(Http2::open(io, services, limits, heard).await?);
+        limits.age.limit(connection, Http2::end, shutdown, limits.dismissal.as_ref()).await
     })
     .await
 }

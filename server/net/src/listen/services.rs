@@ -50,13 +50,19 @@ pub(super) struct Introducing {
     pub(super) client: Arc<Client>,
 }
 
+impl Introducing {
+    pub(super) fn answer(&self, mut request: Request) -> Answer {
+        request.extensions_mut().insert(Arc::clone(&self.client));
+        self.services.answer(request)
+    }
+}
+
 impl hyper::service::Service<Request<Incoming>> for Introducing {
     type Response = Response;
     type Error = Infallible;
     type Future = Answer;
 
-    fn call(&self, mut request: Request<Incoming>) -> Answer {
-        request.extensions_mut().insert(Arc::clone(&self.client));
-        self.services.answer(request.map(Body::new))
+    fn call(&self, request: Request<Incoming>) -> Answer {
+        self.answer(request.map(Body::new))
     }
 }

@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::routing::get;
+use hyper_util::rt::TokioExecutor;
 use kvd_telemetry::metrics::TlsMeters;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

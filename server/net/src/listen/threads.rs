@@ -4,7 +4,7 @@
 //! the connection's lock, and its answers would no longer leave in one packet.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -46,6 +46,43 @@ impl ConnectionThreads {
         let counted = self.runtimes.iter().min_by_key(|it| Arc::strong_count(it)).cloned();
         let runtime = counted.as_deref().cloned().unwrap_or_else(Handle::current);
         connections.spawn_on(connection.map(move |()| drop(counted)), &runtime);
+    }
+}
+
+/// The thread that computes handshakes of TLS for a thread that must not wait, such as that of consensus.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HandshakeThread {
+    /// The thread of the connection.
+    #[default]
+    Same,
+    /// One for the whole process, which starts with the first handshake.
+    Apart,
+}
+
+impl HandshakeThread {
+    /// Runs a handshake, which ends if this future is dropped. Fails if the thread cannot be started.
+    pub async fn run<T: Send + 'static>(
+        self,
+        handshake: impl Future<Output = T> + Send + 'static,
+    ) -> io::Result<T> {
+        static THREAD: OnceLock<Handle> = OnceLock::new();
+        if self == Self::Same {
+            return Ok(handshake.await);
+        }
+        let runtime = match THREAD.get() {
+            Some(runtime) => runtime,
+            None => {
+                let runtime = Builder::new_current_thread().enable_time().build()?;
+                let handle = runtime.handle().clone();
+                let run = move || runtime.block_on(std::future::pending::<()>());
+                std::thread::Builder::new().name("handshakes".to_owned()).spawn(run)?;
+                THREAD.get_or_init(|| handle)
+            }
+        };
+        let mut task = JoinSet::new();
+        task.spawn_on(handshake, runtime);
+        let ended = task.join_next().await.ok_or(io::ErrorKind::Interrupted)?;
+        ended.map_err(io::Error::other)
     }
 }
 

@@ -9,16 +9,16 @@ use futures_util::stream;
 use http::request::Parts;
 use http_body_util::BodyExt;
 use kvd_core::outcome::Rejection;
-use kvd_member::budget::Share;
+use kvd_member::budget::{Arrival, Share};
 use kvd_member::fair::Flow;
 use kvd_net::Client;
-use kvd_net::listen::limits::STREAM_WINDOW_BYTES;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::{body_bytes_max, call, json};
 use crate::grpc::limits::SMALL_MESSAGE_BYTES;
-use crate::grpc::request_message::Intake;
+use crate::grpc::request_message::{Intake, buffered};
 use crate::grpc::status;
 
 /// The messages of a body that is being read.
@@ -74,7 +74,9 @@ impl Requests {
             let whole = rest.map_or(bytes_max, |rest| length.saturating_add(rest).min(bytes_max));
             let (budgets, bytes) = (&self.intake.budgets, whole as u64);
             let flow = Flow::of(None, self.client.as_deref());
-            let admitted = budgets.receive(flow, bytes, bytes.min(STREAM_WINDOW_BYTES.into()));
+            let buffered = length as u64 + buffered(self.client.as_deref(), whole - length);
+            let deadline = Instant::now() + budgets.patience;
+            let admitted = budgets.receive(Arrival { flow, buffered, deadline }, bytes);
             self.share = admitted.await.map_err(status::unavailable)?;
             self.share.wait_for(self.client.as_deref());
             self.buffer.reserve(whole - self.buffer.len());

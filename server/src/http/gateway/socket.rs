@@ -101,7 +101,7 @@ async fn next_line(
             &chunk.map_err(|error| lost(Status::from_error(error.into_inner())))?,
         );
         let bytes = LINE_COPIES * line.len() as u64;
-        if bytes > budgets.answer_bytes_max {
+        if bytes > budgets.answer_bytes_max() {
             return Err(lost(status::rejected(Rejection::AnswerTooLarge)));
         }
         if bytes > share.bytes().max(LINE_COPIES * READ_BYTES as u64) {

@@ -9,6 +9,7 @@ use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use kvd_member::budget::Budgets;
+use kvd_member::memory::Memory;
 use kvd_proto::etcdserverpb as pb;
 use prost::Message;
 use tower::ServiceExt;
@@ -32,7 +33,7 @@ fn failing(code: &'static str) -> Router {
 
 async fn ask(grpc: Router, path: &str, body: &'static str) -> (u16, String) {
     let request = Request::post(path).body(Body::from(body)).unwrap();
-    let budgets = Arc::new(Budgets::new(1 << 20, Duration::ZERO));
+    let budgets = Arc::new(Budgets::new(Memory::ample(), Some(1 << 20), Duration::ZERO));
     let intake = Intake { budgets, bytes_max: 100, txn_parts_max: Some(1) };
     let answer = router(grpc, intake).oneshot(request).await.unwrap();
     let status = answer.status().as_u16();

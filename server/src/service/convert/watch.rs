@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kvd_core::ids::Revision;
 use kvd_core::range::KeyRange;
 use kvd_member::node::Header;
-use kvd_member::watch::{Batch, Create, Interest, Message, WatchId};
+use kvd_member::watch::{Batch, Create, Framing, Interest, Message, WatchId};
 use kvd_proto::etcdserverpb as pb;
 use pb::watch_create_request::FilterType;
 use prost::Message as _;
@@ -72,17 +72,22 @@ pub(crate) fn responses(
             pb::WatchResponse { canceled: true, compact_revision: mark.0, ..base(id, Revision(0)) }
         }
         Message::Progress { id, revision } => base(id, revision),
-        Message::Events { id, revision, batch, may_fragment } => {
-            let head = base(id, revision);
-            return if may_fragment && head.encoded_len() + batch.bytes >= fragment_bytes {
-                fragments(&head, &batch, fragment_bytes)
-            } else {
-                let all = 0..batch.events.len();
-                VecDeque::from([Outgoing { head, events: Some((batch, all)) }])
-            };
+        Message::Events { id, revision, batch, framing } => {
+            let (mut head, all) = (base(id, revision), 0..batch.events.len());
+            let is_large = || head.encoded_len() + batch.bytes >= fragment_bytes;
+            if framing == (Framing::Whole { may_fragment: true }) && is_large() {
+                return fragments(&head, &batch, fragment_bytes);
+            }
+            head.fragment = framing == Framing::Fragment { is_last: false };
+            let whole = Outgoing::new(head, Some((batch, all)));
+            return VecDeque::from([match framing {
+                Framing::Whole { .. } | Framing::Fragment { .. } => whole,
+                Framing::Begins { later_bytes } => Outgoing { later_bytes, ..whole },
+                Framing::Continues => Outgoing { head: None, ..whole },
+            }]);
         }
     };
-    VecDeque::from([Outgoing { head, events: None }])
+    VecDeque::from([Outgoing::new(head, None)])
 }
 
 /// Splits a response between events. Each part is below the limit or has one event. All but the last say that more
@@ -98,7 +103,7 @@ fn fragments(
     let mut parts = VecDeque::new();
     let mut push = |part: Range<usize>| {
         let head = pb::WatchResponse { fragment: part.end < events.len(), ..head.clone() };
-        parts.push_back(Outgoing { head, events: Some((Arc::clone(batch), part)) });
+        parts.push_back(Outgoing::new(head, Some((Arc::clone(batch), part))));
     };
     let (mut start, mut bytes) = (0, head_bytes);
     for (at, event) in events.iter().enumerate() {
@@ -125,9 +130,13 @@ mod tests {
     fn parts(sizes: &[usize], bytes_max: usize) -> Vec<(Range<usize>, bool)> {
         let events = sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect();
         let (id, revision, batch) = (WatchId(0), Revision(5), Batch::new(events));
-        let message = Message::Events { id, revision, batch, may_fragment: true };
+        let message =
+            Message::Events { id, revision, batch, framing: Framing::Whole { may_fragment: true } };
         let parts = responses(from(), message, bytes_max);
-        parts.into_iter().map(|part| (part.events.unwrap().1, part.head.fragment)).collect()
+        parts
+            .into_iter()
+            .map(|part| (part.events.unwrap().1, part.head.unwrap().fragment))
+            .collect()
     }
 
     #[test]

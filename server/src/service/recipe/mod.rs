@@ -73,7 +73,7 @@ impl Recipes<()> {
 impl Recipes {
     /// Runs a transaction like a client.
     pub(super) async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        self.kv.txn(&self.caller, txn).await.map(|(answer, _share)| answer.into_inner())
+        self.kv.txn(&self.caller, txn).await?.decoded().await
     }
 
     /// A linearizable read.
@@ -126,7 +126,7 @@ impl Recipes {
     /// Deletes one key.
     pub(super) async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
-        self.kv.delete_range(&self.caller, delete).await.map(|(answer, _share)| answer.into_inner())
+        self.kv.delete_range(&self.caller, delete).await?.decoded().await
     }
 
     /// Deletes a key if it is still the one that was created at this revision.

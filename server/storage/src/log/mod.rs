@@ -125,7 +125,7 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Number of prepared spare segments; 2 in production. They let the log continue for a while on a full disk.
     pub spares: usize,
-    /// Limit on the total length of the newest entries kept in memory; 8 MiB in production.
+    /// Limit on the total length of the newest entries kept in memory.
     pub tail_bytes: usize,
     /// Limit on a frame's payload, unless a single entry is larger; 4 MiB in production. It bounds the memory for
     /// writing.

@@ -64,7 +64,7 @@ impl Remains {
         &self.state
     }
 
-    /// Whether no later frame can have been acknowledged, so that [`Self::state`] is what the log last reported.
+    /// Whether the last readable frame is the last acknowledged one. Then [`Self::state`] is what the log last reported.
     #[must_use]
     pub fn is_end_certain(&self) -> bool {
         self.is_end_certain
@@ -103,14 +103,21 @@ impl Remains {
     }
 
     /// Offers damaged blocks of a state the values that these entries put. Reads from the device.
-    pub fn offer_puts(&self, view: &View, holes: &mut [Hole]) {
+    pub fn offer_puts(&self, view: &View, holes: &mut [Hole]) -> Result<(), LogError> {
         for id in self.entries.keys().rev() {
-            if !holes.iter().all(Hole::is_filled)
-                && let Ok(Some(link)) = self.link(*id)
-            {
-                view.offer_puts(link.entry.payload, holes);
+            if holes.iter().all(Hole::is_filled) {
+                break;
+            }
+            match self.link(*id) {
+                Ok(link) => {
+                    link.into_iter().for_each(|it| view.offer_puts(it.entry.payload, holes))
+                }
+                // A log that runs meanwhile has overwritten it.
+                Err(error) if error.is_damage() => {}
+                Err(error) => return Err(error),
             }
         }
+        Ok(())
     }
 
     /// Takes an entry of another log. It counts only if the chain names its id.

@@ -6,7 +6,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kvd_core::checkpoint::{BlockId, Checkpoint, StoreError, Table};
+use kvd_core::checkpoint::{BlockBytes, BlockId, Checkpoint, StoreError, Table};
 use kvd_core::ids::ChangeId;
 
 use super::batch::Batch;
@@ -26,7 +26,7 @@ const MOVED_BYTES_MAX: u64 = 16 << 20;
 /// Everything that a commit will write, decided before anything is written.
 struct Plan {
     /// Names and contents of new records, ordered by name.
-    records: BTreeMap<Vec<u8>, Bytes>,
+    records: BTreeMap<Vec<u8>, BlockBytes>,
     /// Blocks that are garbage as of this checkpoint, in runs: one mark covers a whole run.
     freed: Vec<Vec<BlockId>>,
     /// Names of rows that are garbage as of this checkpoint.
@@ -89,7 +89,7 @@ fn records_locked(store: &SledStore, checkpoint: &Checkpoint) -> Result<Plan, St
     store.unfinished.store(true, Ordering::Release);
     let mut batch = Batch::new(store.plan().flush_bytes());
     for (name, payload) in &plan.records {
-        batch.record(store, name, payload)?;
+        batch.record(store, name, &payload.encode())?;
     }
     for (name, last) in plan.marks() {
         batch.record(store, &keys::garbage(&name, sequence), &last)?;
@@ -128,8 +128,11 @@ fn assert_no_blobs(store: &SledStore) -> Result<(), StoreError> {
 
 impl Plan {
     fn bytes(&self) -> u64 {
-        let records: u64 =
-            self.records.iter().map(|(name, payload)| items::encoded_bytes(name, payload)).sum();
+        let records: u64 = self
+            .records
+            .iter()
+            .map(|(name, payload)| items::encoded_bytes(name, &payload.encode()))
+            .sum();
         let marks: u64 =
             self.marks().map(|(name, last)| items::encoded_bytes(&name, &last) + 9).sum();
         records + marks
@@ -241,8 +244,10 @@ fn plan_rows(
         let stored = stored_id(id);
         plan.dead.extend(store.live_rows(&keys::rows_of(table, &stored))?);
         if let Some(row) = row {
-            plan.records
-                .insert(keys::row(table, &stored, checkpoint.meta.sequence), stored_row(id, row));
+            plan.records.insert(
+                keys::row(table, &stored, checkpoint.meta.sequence),
+                stored_row(id, row).into(),
+            );
         }
         throttle.step();
     }

@@ -31,9 +31,6 @@ const MARKER: &str = "OPENING";
 /// may be killed by an impatient operator or supervisor, which says nothing about the content.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Length of sled's cache; small, because blocks are cached by the reading side.
-const CACHE_BYTES: u64 = 16 * 1024 * 1024;
-
 /// Number of attempts to lock the store: sled's background threads may still hold the lock after it was closed in this
 /// process.
 const LOCK_TRIES: u32 = 2000;
@@ -174,7 +171,7 @@ pub(super) fn beside<A: Send, B>(
 
 fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError> {
     let witnessed = device::witnessed(dir).map_err(|error| io_error(dir, error))?;
-    let tree = open_sled(dir, CACHE_BYTES)?;
+    let tree = open_sled(dir, options.cache_bytes)?;
     if tree.tree_names().len() != 1 {
         return Err(broken("a second tree is there"));
     }

@@ -23,6 +23,8 @@ pub struct StoreOptions {
     pub room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     /// The sizes of files.
     pub plan: Arc<dyn Fn() -> Plan + Send + Sync>,
+    /// Bytes of the cache of sled's first database; at least 256. It may be small, because the reading side caches blocks.
+    pub cache_bytes: u64,
 }
 
 impl StoreOptions {
@@ -34,6 +36,7 @@ impl StoreOptions {
             rest: Arc::new(|_length| {}),
             room: Arc::new(move |bytes| disk.free_bytes().is_ok_and(|free| free >= bytes)),
             plan: Arc::new(move || plan),
+            cache_bytes: 16 << 20,
         })
     }
 }

@@ -17,7 +17,7 @@ use std::sync::{PoisonError, RwLock};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use crc32c::crc32c_append;
-use kvd_core::checkpoint::{BlockId, StoreError};
+use kvd_core::checkpoint::{BlockBytes, BlockId, StoreError};
 use kvd_core::ids::{ChangeId, Revision};
 
 use super::device::{self, Device};
@@ -125,7 +125,7 @@ impl Shard {
     pub(super) fn append(
         &self,
         end: End,
-        blocks: &[(BlockId, Bytes)],
+        blocks: &[(BlockId, BlockBytes)],
         pace: &Pace,
     ) -> Result<(End, Vec<Entry>), StoreError> {
         let too_large = |_| StoreError::Failed("a block exceeds 4 GiB".to_owned());
@@ -135,19 +135,24 @@ impl Shard {
             index.put_i64(id.first.main.0);
             index.put_u32(id.first.sub);
             index.put_u64(id.sequence);
-            index.put_u32(u32::try_from(block.len()).map_err(too_large)?);
+            index.put_u32(u32::try_from(block.encoded_len()).map_err(too_large)?);
         }
-        let records = [&index[..]].into_iter().chain(blocks.iter().map(|(_, block)| &block[..]));
-        let items: Vec<&[u8]> = records.flat_map(|record| record.chunks(ITEM_BYTES)).collect();
-        let (mut rest, mut position, flush_bytes) =
-            (&items[..], end.items, pace.plan().flush_bytes());
-        while !rest.is_empty() {
-            let (count, bytes) =
-                leading(rest, flush_bytes, |item| item.len() as u64 + ITEM_OVERHEAD_BYTES);
-            let batch;
-            (batch, rest) = rest.split_at(count);
+        let index = Bytes::from(index);
+        let records = [index.clone()].into_iter().chain(blocks.iter().map(|(_, it)| it.encode()));
+        let items = records.flat_map(|record| {
+            let starts = (0..record.len()).step_by(ITEM_BYTES);
+            starts.map(move |start| record.slice(start..record.len().min(start + ITEM_BYTES)))
+        });
+        let (mut items, mut position) = (items.peekable(), end.items);
+        let flush_bytes = pace.plan().flush_bytes();
+        while items.peek().is_some() {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while let Some(item) = items.next_if(|_| bytes < flush_bytes) {
+                bytes += item.len() as u64 + ITEM_OVERHEAD_BYTES;
+                batch.push(item);
+            }
             self.device.reserve(pace, stored(bytes))?;
-            position = self.write(position, batch)?;
+            position = self.write(position, &batch)?;
             pace.flush(&self.tree)?;
         }
         self.device.sync().map_err(failed)?;
@@ -166,7 +171,7 @@ impl Shard {
     }
 
     /// Writes items from a position on, and returns the next one.
-    fn write(&self, first: u32, items: &[&[u8]]) -> Result<u32, StoreError> {
+    fn write(&self, first: u32, items: &[Bytes]) -> Result<u32, StoreError> {
         let last = self.tree.last().map_err(failed)?;
         let known =
             last.and_then(|(key, _)| key.as_ref().try_get_u32().ok()).map_or(0, |it| it + 1);
@@ -177,7 +182,7 @@ impl Shard {
         let mut page = None;
         for (position, item) in (first..).zip(items) {
             // sled writes nothing if an earlier attempt has left the same value.
-            self.tree.insert(position.to_be_bytes(), *item).map_err(failed)?;
+            self.tree.insert(position.to_be_bytes(), &item[..]).map_err(failed)?;
             self.tell_cache(position, item.len(), &mut page)?;
         }
         Ok(end)

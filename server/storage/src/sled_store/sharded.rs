@@ -268,10 +268,10 @@ impl ShardedStore {
         created: &mut Vec<PathBuf>,
     ) -> Result<Checkpoint, StoreError> {
         let mut head = checkpoint.clone();
-        let bytes: u64 = head.blocks.iter().map(|(_, block)| block.len() as u64).sum();
+        let bytes: u64 = head.blocks.iter().map(|(_, block)| block.encoded_len() as u64).sum();
         if bytes > 0 && writer.shards_at(self.head_size()?.0 + bytes)? {
             let mut blocks = std::mem::take(&mut head.blocks);
-            blocks.sort_by_key(|(id, _)| *id);
+            blocks.sort_unstable_by_key(|(id, _)| *id);
             let (last, newest) = (self.parts().shards.last(), self.parts().shards.newest());
             let is_new =
                 |id: &BlockId| id.sequence == head.meta.sequence && Some(age(*id)) > newest;

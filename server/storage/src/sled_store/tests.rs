@@ -6,6 +6,7 @@ use super::*;
 
 fn options() -> StoreOptions {
     StoreOptions {
+        cache_bytes: 16 << 20,
         flushed: Arc::new(|_| {}),
         rest: Arc::new(|_| {}),
         room: Arc::new(|_| true),

@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 
 use kvd_core::checkpoint::{BlockId, Checkpoint, Meta, StoreError, Table};
 use kvd_core::mutants::{Mutant, active};
-use kvd_core::mvcc::LargeBlock;
 
 use super::file::{Dead, Entry, Indexed, Span, ValueFile};
 use super::outlines::Outlines;
@@ -175,9 +174,9 @@ impl Catalog {
             placed: fresh.into_iter().flat_map(places).collect(),
             inside: Vec::new(),
         };
-        inner.blocks.retain(|(_, block)| fresh.is_none() || !LargeBlock::is_one(block));
-        let inside = inner.blocks.iter().filter(|(_, block)| LargeBlock::is_one(block));
-        change.inside = inside.map(|(id, block)| (*id, block.len() as u64)).collect();
+        inner.blocks.retain(|(_, block)| fresh.is_none() || block.large().is_none());
+        let inside = inner.blocks.iter().filter(|(_, block)| block.large().is_some());
+        change.inside = inside.map(|(id, block)| (*id, block.encoded_len() as u64)).collect();
 
         let freed: Vec<Place> =
             change.freed.iter().filter_map(|id| self.places.get(id).copied()).collect();

@@ -10,6 +10,7 @@ use kvd_storage::space::Plan;
 /// Options that never pause and never run out of space.
 pub(crate) fn options() -> StoreOptions {
     StoreOptions {
+        cache_bytes: 16 << 20,
         flushed: Arc::new(|_| {}),
         rest: Arc::new(|_| {}),
         room: Arc::new(|_| true),

@@ -138,7 +138,10 @@ fn a_full_device_is_seen_before_sled_sees_it() {
     assert_eq!(store.meta().unwrap(), None);
     free.store(1 << 40, Ordering::Relaxed);
     store.commit(&checkpoint).unwrap();
-    assert_eq!(content(&store).unwrap().blocks, checkpoint.blocks);
+    assert_eq!(
+        content(&store).unwrap().blocks,
+        kvd_core::checkpoint::conformance::blocks_of(&checkpoint)
+    );
 }
 
 /// If there is no more room in the middle of a commit, its records must not appear in the next one.

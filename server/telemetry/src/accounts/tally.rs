@@ -24,12 +24,14 @@ struct Marks {
     step: Step,
     keys: u64,
     bytes_in: u64,
+    writes: u64,
     /// Whether the call has set `PREFIX`.
     names_prefix: bool,
 }
 
 impl Marks {
-    const NONE: Self = Self { step: Step::Processing, keys: 0, bytes_in: 0, names_prefix: false };
+    const NONE: Self =
+        Self { step: Step::Processing, keys: 0, bytes_in: 0, writes: 0, names_prefix: false };
 }
 
 #[inline]
@@ -73,6 +75,12 @@ pub fn only_in_index() {
 #[inline]
 pub fn received(bytes: u64) {
     mark(|marks| marks.bytes_in = marks.bytes_in.saturating_add(bytes));
+}
+
+/// The running call has made a write.
+#[inline]
+pub fn wrote() {
+    mark(|marks| marks.writes += 1);
 }
 
 /// The running call is about this key.
@@ -143,7 +151,11 @@ impl Tally {
         let steps = std::mem::take(&mut self.steps);
         let keys = std::mem::take(&mut self.marks.keys);
         let bytes_in = std::mem::take(&mut self.marks.bytes_in);
-        (Charge { keys, bytes_in, waiting_us: steps.waiting_us(), ..Charge::default() }, steps)
+        let writes = std::mem::take(&mut self.marks.writes);
+        (
+            Charge { keys, bytes_in, writes, waiting_us: steps.waiting_us(), ..Charge::default() },
+            steps,
+        )
     }
 }
 

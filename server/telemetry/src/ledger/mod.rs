@@ -8,6 +8,7 @@
 //!   10 s     6      512       128
 //!   1 min    60     64        64
 //!   10 s     359    -         24         with totals and latencies, for charts (excerpt)
+//!   ever            -         1,024      only the number of writes, for a counter
 //! ```
 //!
 //! Totals are exact. The usage of a client or a prefix is never too high; it lacks the periods in which it was too light to
@@ -32,7 +33,7 @@ pub use self::latency::Latencies;
 pub use self::names::{Client, NAME_BYTES_MAX, Prefix, directories, is_innermost};
 use self::slow::Slowest;
 pub use self::slow::{SLOW_REQUESTS, SlowRequest, Step, Steps, Timing};
-use self::table::{Name, heaviest};
+use self::table::{Name, Table, heaviest};
 pub use self::usage::{CALL_COST, Charge, KEY_COST, Majority, Usage, WATCH_COST};
 
 /// The tier whose periods are the intervals of the history.
@@ -75,6 +76,8 @@ pub struct Ledger {
     past: [VecDeque<Usage>; TIERS.len()],
     clients: Book,
     prefixes: Book,
+    /// The writes below each prefix since the ledger began.
+    writes: Table<u64>,
     /// Of the running interval.
     latencies: Latencies,
     /// The newest first.
@@ -96,6 +99,7 @@ impl Ledger {
             past: Default::default(),
             clients: Book::new(CLIENTS_MAX, [1024, 512, 64]),
             prefixes: Book::new(PREFIXES_MAX, [256, 128, 64]),
+            writes: Table::new(PREFIXES_MAX),
             latencies: Latencies::default(),
             intervals: VecDeque::new(),
             slowest: Slowest::default(),
@@ -116,6 +120,10 @@ impl Ledger {
         self.running[0].add(&usage);
         let shared =
             prefix.map(|it| self.prefixes.charge((it.0.hash, it.as_bytes()), None, &usage));
+        if let Some((prefix, name)) = prefix.zip(shared).filter(|_| charge.writes > 0) {
+            let entry = self.writes.entry(prefix.0.hash, || Arc::clone(name));
+            (entry.rank, entry.value) = (entry.rank + charge.writes, entry.value + charge.writes);
+        }
         self.clients.charge((client.0.hash, client.0.as_bytes()), shared, &usage);
         let Some(timing) = timing else { return };
         self.latencies.record(timing.took_us);
@@ -166,6 +174,13 @@ impl Ledger {
             clients: self.clients.pages(tier, periods),
             prefixes: self.prefixes.pages(tier, periods),
         }
+    }
+
+    /// So many prefixes with the most writes since the ledger began, and these writes.
+    #[must_use]
+    pub fn most_written(&self, count: usize) -> Vec<(Prefix, u64)> {
+        let most = heaviest(self.writes.entries().iter().collect(), count, |it| it.value);
+        most.into_iter().map(|it| (Prefix::from_bytes(&it.name), it.value)).collect()
     }
 
     /// The last hour in intervals.

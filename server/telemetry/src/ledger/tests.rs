@@ -7,8 +7,15 @@ use super::*;
 /// 3.4 s after the begin of a minute.
 const START: u64 = 30_000_000 * MINUTE_MS + 3400;
 
-const REQUEST: Charge =
-    Charge { requests: 1, bytes_in: 10, bytes_out: 20, refusals: 0, waiting_us: 5, keys: 1 };
+const REQUEST: Charge = Charge {
+    requests: 1,
+    bytes_in: 10,
+    bytes_out: 20,
+    refusals: 0,
+    waiting_us: 5,
+    keys: 1,
+    writes: 1,
+};
 
 const COST: u64 = CALL_COST + KEY_COST + 30;
 

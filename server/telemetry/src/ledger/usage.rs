@@ -24,6 +24,8 @@ pub struct Charge {
     pub waiting_us: u64,
     /// Keys that were visited, and events that were sent.
     pub keys: u64,
+    /// Puts, deletes and transactions that were applied.
+    pub writes: u64,
 }
 
 /// A sum of charges. The fields are those of [`Charge`].
@@ -41,7 +43,7 @@ pub struct Usage {
 
 impl From<&Charge> for Usage {
     fn from(charge: &Charge) -> Self {
-        let Charge { requests, bytes_in, bytes_out, refusals, waiting_us, keys } = *charge;
+        let Charge { requests, bytes_in, bytes_out, refusals, waiting_us, keys, .. } = *charge;
         let cost = (bytes_in.saturating_add(bytes_out))
             .saturating_add(requests.saturating_mul(CALL_COST))
             .saturating_add(keys.saturating_mul(KEY_COST));

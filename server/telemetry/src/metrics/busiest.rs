@@ -3,17 +3,18 @@
 
 use std::sync::atomic::AtomicU64;
 
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::ledger::{Line, Window};
+use crate::ledger::{Line, Prefix, Window};
 
 /// The time over which the rates are averaged.
 pub(super) const SECONDS: u32 = 60;
 
 /// The number of clients, and of prefixes, that are shown.
-const SHOWN: usize = 10;
+pub(super) const SHOWN: usize = 10;
 
 /// The end of each gauge's name, and its help text.
 const GAUGES: [(&str, &str); 7] = [
@@ -28,8 +29,8 @@ const GAUGES: [(&str, &str); 7] = [
 
 type Labels = Vec<(&'static str, String)>;
 
-/// The gauges for a window of the ledger.
-pub(super) fn registry(window: &Window) -> Registry {
+/// The gauges for a window of the ledger, and the counter for its most written prefixes.
+pub(super) fn registry(window: &Window, written: &[(Prefix, u64)]) -> Registry {
     // Names need not be text, and two names must not get the same label.
     let label = |name: &[u8]| name.escape_ascii().to_string();
     let clients = window.clients(SHOWN).into_iter().map(|line| {
@@ -43,6 +44,12 @@ pub(super) fn registry(window: &Window) -> Registry {
     let mut registry = Registry::default();
     register(&mut registry, "client", &clients.collect::<Vec<_>>());
     register(&mut registry, "prefix", &prefixes.collect::<Vec<_>>());
+    let writes: Family<Labels, Counter> = Family::default();
+    for (prefix, count) in written {
+        writes.get_or_create(&vec![("prefix", label(prefix.as_bytes()))]).inc_by(*count);
+    }
+    let help = "Writes of this member's clients below the ten prefixes with the most";
+    registry.register("kvd_hot_prefix_writes", help, writes);
     registry
 }
 

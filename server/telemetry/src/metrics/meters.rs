@@ -3,7 +3,6 @@
 
 mod apply;
 mod backups;
-mod hot;
 mod peers;
 mod tls;
 

@@ -154,9 +154,10 @@ impl Metrics {
     pub fn busiest_text(&self) -> Result<String, fmt::Error> {
         let (mut ledger, now_ms) = self.accounts.at(Instant::now());
         let window = ledger.window(now_ms, busiest::SECONDS);
+        let written = ledger.most_written(busiest::SHOWN);
         drop(ledger);
         let mut text = String::new();
-        encode(&mut text, &busiest::registry(&window))?;
+        encode(&mut text, &busiest::registry(&window, &written))?;
         Ok(as_prometheus_text(&text))
     }
 

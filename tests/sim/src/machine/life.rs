@@ -216,7 +216,7 @@ impl Machine {
             client_urls: url(self.index, CLIENT_PORT),
             limits: NodeLimits {
                 request_bytes_max: 3 << 19,
-                answer_bytes_max: 128 << 20,
+                answer_bytes_max: None,
                 txn_ops_max: 128,
                 quota_bytes: 0,
                 clears_alarm: true,
@@ -265,6 +265,7 @@ impl Machine {
             pause: Arc::new(move || paused.state().paused_until.saturating_sub(now())),
             markers: data_dir.markers(),
             stores: Arc::new(state.stores.clone()),
+            memory: kvd_member::memory::Memory::ample(),
             volume,
             levels,
             random: Arc::new(Mutex::new(move || random.random())),

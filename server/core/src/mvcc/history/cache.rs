@@ -54,6 +54,16 @@ impl BlockCache {
         self.bytes += block.memory_bytes();
         self.blocks.insert(id, (block, self.clock));
         self.by_use.insert(self.clock, id);
+        self.evict();
+    }
+
+    /// Changes the most bytes.
+    pub(super) fn limit(&mut self, bytes_max: usize) {
+        (self.bytes_max, self.capacity) = (bytes_max, self.capacity.min(bytes_max));
+        self.evict();
+    }
+
+    fn evict(&mut self) {
         while self.bytes > self.capacity {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
             self.remove(oldest);

@@ -1,22 +1,20 @@
 //! Writes history to checkpoints and loads it again when a member starts.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::directory::Slot;
-use super::{History, Parts};
+use super::{History, Parts, Sealed};
 use crate::checkpoint::{BlockId, Table};
 use crate::codec::{encode_change_key, encode_marks};
 use crate::compression::Dictionaries;
 use crate::ids::ChangeId;
-use crate::mvcc::block::{Block, Outline, Recovered};
+use crate::mvcc::block::{BlockBytes, Outline, Recovered};
 use crate::outcome::Fatal;
 
 /// The part of a checkpoint that contains history.
 #[derive(Debug, Default)]
 pub(crate) struct HistoryPart {
-    pub(crate) blocks: Vec<(BlockId, Bytes)>,
+    pub(crate) blocks: Vec<(BlockId, BlockBytes)>,
     pub(crate) rows: Vec<(Table, Bytes, Option<Bytes>)>,
     pub(crate) freed: Vec<Vec<BlockId>>,
     /// Number of blocks that the checkpoint covers.
@@ -69,11 +67,12 @@ impl History {
         parts.directory.remove(&unwritten);
         freed.sort_unstable();
         part.freed = parts.directory.runs(&freed);
+        part.blocks.reserve_exact(parts.sealed.len());
         for (first, block) in &parts.sealed {
             let id = BlockId { first: *first, sequence };
             // The others belong to a checkpoint that is not durable yet.
             if parts.directory.position_of(id).is_some() {
-                part.blocks.push((id, block.bytes().clone()));
+                part.blocks.push((id, block.bytes()));
             }
         }
         let sums = parts.directory.sums();
@@ -105,7 +104,7 @@ impl History {
             .filter(|id| id.sequence <= sequence)
             .collect();
         for id in durable {
-            if let Some(block) = parts.drop_sealed(id.first) {
+            if let Some(Sealed::Whole(block)) = parts.drop_sealed(id.first) {
                 cache.insert(id, block);
             }
         }
@@ -195,7 +194,7 @@ impl History {
 }
 
 impl Parts {
-    fn drop_sealed(&mut self, first: ChangeId) -> Option<Arc<Block>> {
+    fn drop_sealed(&mut self, first: ChangeId) -> Option<Sealed> {
         let block = self.sealed.remove(&first)?;
         self.sealed_bytes -= block.content_bytes() as u64;
         Some(block)

@@ -74,10 +74,7 @@ impl Line {
             () = until(deadline) => Err(CallError::Timeout(limit)),
         };
         let attempts = match reply {
-            Ok(reply) => {
-                self.to_leader.throttle.follow(reply.allotment);
-                Ok(reply.outcomes.into_iter().map(from_outcome).collect())
-            }
+            Ok(reply) => Ok(reply.outcomes.into_iter().map(from_outcome).collect()),
             Err(error) if error.had_no_effect() => Err(error.into()),
             Err(_broken) => {
                 self.open = None;
@@ -107,9 +104,7 @@ impl Line {
 
     fn queue(&mut self, call: Call) {
         let claim = call.receipt.as_ref().map(|receipt| receipt.claim(call.is_repeated));
-        let demands = call.together.iter().filter_map(|handed| handed.demand).collect();
-        let load = Some(self.to_leader.throttle.load(self.to_leader.raft.own_id(), demands));
-        let request = ProposeRequest { proposals: proposals(&call.together), load, claim };
+        let request = ProposeRequest { proposals: proposals(&call.together), claim };
         self.sent.push_back(call);
         self.open.take_if(|open| open.link.send(request).is_err());
     }

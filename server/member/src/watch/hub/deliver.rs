@@ -10,14 +10,12 @@ use kvd_core::mutants::{Mutant, active};
 use kvd_core::watch::encode_event;
 use prometheus_client::metrics::counter::Counter;
 
-use super::{Hub, ScanResult, Unreadable, Wanted, Watcher, WatcherKey, WatcherState};
+use super::{Found, Hub, ScanResult, Unreadable, Wanted, Watcher, WatcherKey, WatcherState};
 use crate::limits::{CATCH_UP_NEAR, CATCH_UP_REVISIONS, CATCH_UP_WATCHERS};
 use crate::watch::batch::Batch;
 use crate::watch::classes::{Class, ClassKey};
-use crate::watch::outbox::Message;
-
-/// The reason for the end of a watch that cannot get a revision.
-const TOO_LARGE: &str = "kvd: the events of one revision are larger than --max-response-bytes allows; read the keys again, and watch from a later revision";
+use crate::watch::large::LargeEvents;
+use crate::watch::outbox::{Framing, Message, Queued};
 
 /// The events of a slice while they are delivered.
 pub(crate) struct Delivering {
@@ -154,7 +152,7 @@ impl Hub {
                 id: watcher.id,
                 revision,
                 batch: Arc::clone(&batch),
-                may_fragment: watcher.may_fragment,
+                framing: Framing::Whole { may_fragment: watcher.may_fragment },
             };
             if is_covered && stream.outbox.offer(message) {
                 watcher.is_active = true;
@@ -246,10 +244,6 @@ impl Hub {
                 let stream = watcher.stream;
                 return self.end(stream, id, format!("kvd: {lost}"));
             }
-            Err(Unreadable::TooLarge) => {
-                let stream = watcher.stream;
-                return self.end(stream, id, TOO_LARGE);
-            }
             Err(Unreadable::Compacted(mark)) => {
                 if stream.outbox.offer(Message::Compacted { id, mark }) {
                     watcher.state = WatcherState::Compacted;
@@ -259,13 +253,24 @@ impl Hub {
                 return;
             }
         };
-        if let Some(batch) = found.events {
-            if !batch.is_covered(&self.budget) {
+        if let Some(found) = found.events {
+            let may_fragment = watcher.may_fragment;
+            let (count, events) = match found {
                 // Its next turn waits for the memory.
-                return self.lagging.put(key, watcher.flow, watcher.next, true);
-            }
-            let (may_fragment, count) = (watcher.may_fragment, batch.events.len());
-            let events = Message::Events { id, revision: current, batch, may_fragment };
+                Found::Read(batch) if !batch.is_covered(&self.budget) => {
+                    return self.lagging.put(key, watcher.flow, watcher.next, true);
+                }
+                Found::Read(batch) => {
+                    let framing = Framing::Whole { may_fragment };
+                    (
+                        batch.events.len(),
+                        Message::Events { id, revision: current, batch, framing }.into(),
+                    )
+                }
+                Found::Large(events) => {
+                    (0, Queued::Large(LargeEvents { id, current, events, may_fragment }))
+                }
+            };
             if !stream.outbox.offer(events) {
                 // The watcher waits until the client takes messages, because this batch will not fit sooner.
                 self.lagging.put(key, watcher.flow, watcher.next, false);

@@ -48,8 +48,14 @@ pub(super) fn read(folder: Folder) -> Result<Remains, LogError> {
         Scan { remains, knows_last: false, knows_vote: false, end: None, has_later: false };
     for seq in names.iter().filter_map(|name| seq_of(name)) {
         let path = folder.segment(seq);
-        let file =
-            folder.disk.open(&path, OpenMode::Read).map_err(|it| failed("open", &path, it))?;
+        let file = match folder.disk.open(&path, OpenMode::Read) {
+            // A log that runs meanwhile has purged and reused it.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                scan.has_later = true;
+                continue;
+            }
+            opened => opened.map_err(|it| failed("open", &path, it))?,
+        };
         scan.file(seq, &file).map_err(|trouble| trouble.at(seq, 0))?;
         scan.remains.files.insert(seq, file);
     }

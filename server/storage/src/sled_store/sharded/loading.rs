@@ -73,6 +73,7 @@ impl Loading {
             return blocks.iter().try_for_each(|(id, block)| self.head.block(*id, block));
         }
         let mut change = Change::default();
+        let blocks = Vec::from_iter(blocks.into_iter().map(|(id, block)| (id, block.into())));
         self.writer.append(self.shards.last(), &blocks, &mut change, &mut Vec::new())?;
         self.shards.apply(change);
         Ok(())

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use kvd_core::checkpoint::{BlockId, StoreError};
+use kvd_core::checkpoint::{BlockBytes, BlockId, StoreError};
 
 use super::MayShard;
 use crate::sled_store::SledStore;
@@ -45,7 +44,7 @@ impl Writer {
     pub(super) fn append(
         &mut self,
         mut last: Option<(u64, Named)>,
-        mut blocks: &[(BlockId, Bytes)],
+        mut blocks: &[(BlockId, BlockBytes)],
         change: &mut Change,
         created: &mut Vec<PathBuf>,
     ) -> Result<(), StoreError> {
@@ -65,7 +64,8 @@ impl Writer {
                     (number, Named::new(Arc::new(Shard::open(&dir, &self.pace)?), Rows::default()))
                 }
             };
-            let (count, bytes) = leading(blocks, limit - named.bytes, |(_, it)| it.len() as u64);
+            let (count, bytes) =
+                leading(blocks, limit - named.bytes, |(_, it)| it.encoded_len() as u64);
             let appended = named.shard.append(named.rows.end, &blocks[..count], &self.pace);
             let (end, entries) = match named.shard.noting(appended) {
                 // A new shard takes the blocks.

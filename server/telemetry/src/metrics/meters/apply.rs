@@ -13,7 +13,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::hot::HotPrefixes;
 use super::{ReadMeters, Stages, short_times};
 
 type Operations = Family<[(&'static str, &'static str); 3], Histogram, fn() -> Histogram>;
@@ -36,7 +35,6 @@ pub struct ApplyMeters {
     renewed: Counter,
     ended: Counter,
     ttl_seconds: Histogram,
-    hot: HotPrefixes,
 }
 
 impl ApplyMeters {
@@ -56,7 +54,6 @@ impl ApplyMeters {
             renewed: Counter::default(),
             ended: Counter::default(),
             ttl_seconds: Histogram::new(exponential_buckets(1.0, 2.0, 24)),
-            hot: HotPrefixes::default(),
         }
     }
 
@@ -76,9 +73,6 @@ impl ApplyMeters {
         self.deletes.inc_by(delete_ops);
         self.reads.count(compares, 0);
         self.reads.count(reads, puts + delete_ops);
-        for event in &applied.events {
-            self.hot.written(&event.kv.key);
-        }
         for change in &applied.leases {
             match change {
                 LeaseChange::Granted { terms, .. } => {
@@ -146,6 +140,5 @@ impl ApplyMeters {
             "Seconds taken to apply an entry",
             self.operations.clone(),
         );
-        self.hot.register(registry);
     }
 }
