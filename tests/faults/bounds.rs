@@ -299,7 +299,8 @@ fn watchers_that_take_no_events_give_way_once_they_fill_the_budget() -> anyhow::
 /// the flow control of one connection while most of them wait.
 #[test]
 fn many_large_requests_at_once_take_turns() -> anyhow::Result<()> {
-    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let limit = ["--memory-limit-bytes=1073741824".to_owned()];
+    let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &limit)?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
     let plain = Call::new(
         "KV/Range",

@@ -8,11 +8,12 @@
 
 use bytes::Bytes;
 
+pub use self::block_bytes::{BlockBytes, LazyBlock};
 use crate::command::Membership;
 use crate::ids::{ChangeId, LogId, Revision};
-pub use crate::mvcc::block::BlockBytes;
 use crate::outcome::Fatal;
 
+mod block_bytes;
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
 #[cfg(any(test, feature = "testing"))]

@@ -18,7 +18,6 @@ use bytes::Bytes;
 pub(crate) use self::compressed::CompressedBlock;
 pub use self::outline::LargeBlock;
 pub(crate) use self::outline::{Outline, Recovered, Summary};
-pub use self::tombstones::BlockBytes;
 pub(crate) use self::tombstones::Tombstones;
 use super::record::Record;
 use crate::checkpoint::BlockId;

@@ -34,9 +34,9 @@ use self::directory::{Directory, Slot};
 pub use self::merge::{BlockUse, Sparse};
 pub use self::run::Run;
 pub use self::scrub::{Converted, Scrubbed};
-use super::block::{Block, BlockBytes, Stored, Tombstones, room_for};
+use super::block::{Block, Stored, Tombstones, room_for};
 use super::record::Record;
-use crate::checkpoint::{BlockId, CheckpointStore, StoreError};
+use crate::checkpoint::{BlockBytes, BlockId, CheckpointStore, LazyBlock as _, StoreError};
 use crate::ids::{ChangeId, Index, Revision};
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX};
 use crate::outcome::{Fatal, ReadError};
@@ -105,7 +105,7 @@ impl Sealed {
     fn bytes(&self) -> BlockBytes {
         match self {
             Self::Whole(block) => block.bytes().clone().into(),
-            Self::Tombstones(tombstones) => Arc::clone(tombstones).into(),
+            Self::Tombstones(tombstones) => BlockBytes::Lazy(tombstones.clone()),
         }
     }
 

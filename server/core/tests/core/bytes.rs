@@ -321,7 +321,7 @@ proptest! {
                 events: Vec::new(),
                 leases: Vec::new(),
                 changed: Default::default(),
-members_changed: false,
+members_changed: false, revision_before: None,
                 ..applied
             };
             prop_assert_eq!(back, told);

@@ -104,13 +104,12 @@ impl Window {
             }
         }
         let target = 2 * self.base + slack;
-        let mut factor = target.div_duration_f64(round.latencies / round.count).clamp(0.5, 2.0);
-        if self.base > slack / 2 && round.waited && now - self.probed >= PROBE {
-            self.probed = now;
-            factor = 0.25;
-        }
+        let factor = target.div_duration_f64(round.latencies / round.count).clamp(0.5, 2.0);
         let needed = round.peak.saturating_mul(2);
-        self.size = if factor < 1.0 && round.peak > self.floor {
+        self.size = if self.base > slack / 2 && round.waited && now - self.probed >= PROBE {
+            self.probed = now;
+            (self.size / 4).max(self.floor)
+        } else if factor < 1.0 && round.peak > self.floor {
             // The fixed part counts more for a small window, so the members' windows become equal.
             (scaled(self.size.min(needed), factor) + self.floor.min(self.size / 8)).max(self.floor)
         } else if round.waited {
@@ -171,15 +170,24 @@ mod tests {
             last.sort_unstable();
             last[last.len() / 2]
         }
+
+        /// Under a backlog, the latency is the target, plus at most the time for the floor. No throughput is lost.
+        #[track_caller]
+        fn ensure_settles(&mut self, base_ms: u64, slack_ms: u64) {
+            let (latency_ms, used) = self.run(10_000, base_ms, slack_ms);
+            let target = 2 * base_ms + slack_ms;
+            let allowed = target..=target + FLOOR.div_ceil(PER_MS);
+            assert!(allowed.contains(&latency_ms) && used == 100, "{latency_ms} ms, {used} %");
+        }
     }
 
     #[test]
     fn the_queue_is_as_long_as_the_slack_and_costs_no_throughput() {
         let mut model = Model::new();
         model.run(1, 1, 50);
-        assert_eq!(model.run(10_000, 1, 50), (52, 100));
-        assert_eq!(model.run(10_000, 1, 3), (5, 100));
-        assert_eq!(model.run(10_000, 1, 50), (52, 100));
+        model.ensure_settles(1, 50);
+        model.ensure_settles(1, 3);
+        model.ensure_settles(1, 50);
         model.run(1, 1, 50);
         assert_eq!(model.window.size(), AT_REST * FLOOR);
     }
@@ -187,9 +195,9 @@ mod tests {
     #[test]
     fn a_distant_quorum_or_a_disk_that_becomes_slow_costs_no_throughput() {
         let mut model = Model::new();
-        assert_eq!(model.run(10_000, 80, 3), (163, 100));
+        model.ensure_settles(80, 3);
         let recovery = [(); 9].map(|()| model.run(10_000, 1, 3).0);
         assert!(recovery[8] <= 7, "{recovery:?}");
-        assert_eq!(model.run(10_000, 40, 3), (83, 100));
+        model.ensure_settles(40, 3);
     }
 }

@@ -29,6 +29,9 @@ const BUFFERED_BYTES_MAX: usize = 4 << 10;
 /// The same for the number of requests that arrive together.
 const TOGETHER_MAX: usize = 4;
 
+/// Calls that have not begun.
+type Calls = Vec<(Answer, SendResponse<Bytes>)>;
+
 /// A connection after its preface. As a future, it serves requests until the connection ends.
 pub(super) struct Http2<T> {
     connection: Connection<T, Bytes>,
@@ -83,21 +86,23 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Http2<T> {
         is_told
     }
 
-    fn begin(&self, request: Request<RecvStream>, reply: SendResponse<Bytes>, earlier: usize) {
+    /// Adds a request to those that have arrived together. Calls begin in the order of their requests.
+    fn accept(&self, request: Request<RecvStream>, reply: SendResponse<Bytes>, calls: &mut Calls) {
         let (head, mut stream) = request.into_parts();
         let buffered = stream.flow_control().used_capacity();
         let left = head.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
         let request = Request::from_parts(head, Body::new(Received { stream, left }));
-        let answer = self.services.answer(request);
-        if buffered < BUFFERED_BYTES_MAX && earlier < TOGETHER_MAX {
-            tokio::spawn(respond(answer, reply));
+        calls.push((self.services.answer(request), reply));
+        if buffered < BUFFERED_BYTES_MAX && calls.len() <= TOGETHER_MAX {
             return;
         }
-        // Only the call counts its memory, or refuses the request. As a task, it would run after all other connections have read
+        // Only a call counts its memory, or refuses the request. As a task, it would run after all other connections have read
         // theirs.
-        let mut call = Box::pin(respond(answer, reply));
-        if (&mut call).now_or_never().is_none() {
-            tokio::spawn(call);
+        for (answer, reply) in calls.drain(..) {
+            let mut call = Box::pin(respond(answer, reply));
+            if (&mut call).now_or_never().is_none() {
+                tokio::spawn(call);
+            }
         }
     }
 }
@@ -111,18 +116,19 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Future for Http2<T> {
             tracing::debug!("the client did not answer a ping");
             return Poll::Ready(Ok(()));
         }
-        let mut begun = 0;
+        let mut calls = Calls::new();
         loop {
             match this.connection.poll_accept(context)? {
-                Poll::Ready(Some((request, reply))) => {
-                    this.begin(request, reply, begun);
-                    begun += 1;
-                }
+                Poll::Ready(Some((request, reply))) => this.accept(request, reply, &mut calls),
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
                 Poll::Pending if this.widen(context) => {}
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => break,
             }
         }
+        for (answer, reply) in calls {
+            tokio::spawn(respond(answer, reply));
+        }
+        Poll::Pending
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Block, CRC_BYTES, Stored, VERSION};
+use crate::checkpoint::BlockBytes;
 use crate::checkpoint::BlockId;
 use crate::codec::wire::{Reader, Writer};
 use crate::codec::{COMPRESSED_BLOCK, DecodeError, read_compressed};
@@ -39,6 +40,16 @@ pub struct LargeBlock {
     pub outline: Bytes,
     /// The whole block.
     pub bytes: Bytes,
+}
+
+impl BlockBytes {
+    /// Its bytes, if it is a [`LargeBlock`] that is already encoded.
+    pub fn large(&self) -> Option<&Bytes> {
+        match self {
+            Self::Encoded(bytes) if LargeBlock::is_one(bytes) => Some(bytes),
+            _ => None,
+        }
+    }
 }
 
 impl LargeBlock {

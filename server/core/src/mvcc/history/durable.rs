@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::directory::Slot;
 use super::{History, Parts, Sealed};
-use crate::checkpoint::{BlockId, Table};
+use crate::checkpoint::{BlockBytes, BlockId, Table};
 use crate::codec::{encode_change_key, encode_marks};
 use crate::compression::Dictionaries;
 use crate::ids::ChangeId;
-use crate::mvcc::block::{BlockBytes, Outline, Recovered};
+use crate::mvcc::block::{Outline, Recovered};
 use crate::outcome::Fatal;
 
 /// The part of a checkpoint that contains history.

@@ -47,10 +47,14 @@ impl Cluster {
 }
 
 /// For each client, in the second after four others: its percentage of the log's time, and its longest latency.
-async fn run(clients: &[Client]) -> Vec<(u64, Duration)> {
-    let begun = Instant::now();
+/// A member that `is_new` has not seen a write without a queue.
+async fn run(clients: &[Client], is_new: bool) -> Vec<(u64, Duration)> {
     let throttles = [(); 3].map(|()| Throttle::new(FLOOR));
-    let cluster = Cluster { throttles, log_busy_until: Cell::new(begun) };
+    let cluster = Cluster { throttles, log_busy_until: Cell::new(Instant::now()) };
+    for member in (0..3).filter(|_| !is_new) {
+        cluster.write(greedy([9; 3], member, 1)).await;
+    }
+    let begun = Instant::now();
     let measured = begun + Duration::from_secs(4)..begun + Duration::from_secs(5);
     let results = RefCell::new(vec![(0, Duration::ZERO); clients.len()]);
     let write = async |at: usize| {
@@ -77,7 +81,7 @@ async fn a_modest_client_does_not_wait_for_a_greedy_one_at_any_member() {
     let others = [([1, 1, 0], 1), ([0, 1, 0], 1), ([0, 0, 1], 1), ([0, 1, 0], 0), ([0, 1, 0], 2)];
     for (flow, member) in others {
         let modest = Client { pause: Duration::from_millis(5), ..greedy(flow, member, 1) };
-        let results = run(&[greedy([0, 0, 0], 1, 3000), modest]).await;
+        let results = run(&[greedy([0, 0, 0], 1, 3000), modest], true).await;
         // Behind the other's writes, it would take 300 ms.
         assert!(results[1].1 <= Duration::from_millis(15), "{flow:?} at {member}: {results:?}");
         assert!(results[0].0 >= 95, "{flow:?} at {member}: {results:?}");
@@ -88,8 +92,12 @@ async fn a_modest_client_does_not_wait_for_a_greedy_one_at_any_member() {
 async fn greedy_clients_share_the_log_by_cost() {
     let large = Client { cost: 7 * SMALL, ..greedy([0, 1, 0], 2, 500) };
     for other in [greedy([0, 1, 0], 1, 500), greedy([0, 1, 0], 0, 500), large] {
-        let results = run(&[greedy([0, 0, 0], 1, 3000), other]).await;
+        let clients = [greedy([0, 0, 0], 1, 3000), other];
+        let results = run(&clients, false).await;
         assert!(results.iter().all(|(share, _)| share.abs_diff(50) <= 10), "{results:?}");
+        // The member that begins later takes the other's queue for its distance, and so gets more.
+        let results = run(&clients, true).await;
+        assert!(results.iter().all(|(share, _)| *share >= 15), "{results:?}");
     }
 }
 
