@@ -324,6 +324,24 @@ fn many_large_requests_at_once_take_turns() -> anyhow::Result<()> {
 }
 
 #[test]
+fn an_ordinary_burst_is_served_by_a_small_member() -> anyhow::Result<()> {
+    for (limit_mib, calls, bytes) in [(128_u64, 200, 100_000), (256, 32, 1_400_000)] {
+        let limit = [format!("--memory-limit-bytes={}", limit_mib << 20)];
+        let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &limit)?;
+        let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
+        // A read, so that a slow disk cannot make the last ones wait too long.
+        let range = RangeRequest { key: vec![b'k'; bytes].into(), ..Default::default() };
+        let call = Call::new("KV/Range", &range);
+        let answers = caller.run(|_| async {
+            let connection = Connection::open(url).await?;
+            try_join_all((0..calls).map(|_| connection.call(&call))).await
+        })?;
+        ensure!(answers.iter().all(Result::is_ok), "{limit_mib} MiB: {answers:?}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_message_of_several_gzip_members_is_read_whole() -> anyhow::Result<()> {
     let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);

@@ -30,6 +30,9 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Time of long steps after which a pause follows, of a quarter of that time.
 const STEPS_WITHOUT_PAUSE: Duration = Duration::from_millis(4);
 
+/// So many calls with the widest window can wait.
+const WIDE_CALLS: u64 = 64;
+
 /// The largest share of each pool, and the pool's eighths of its budget.
 type Classes = &'static [(u64, u64)];
 
@@ -99,10 +102,10 @@ impl Budgets {
         self.memory.bytes(Use::Waiting) / 1024
     }
 
-    /// The same for a connection on a long line; `None` while any request waits for memory.
+    /// The same for a connection on a long line, which keeps it; `None` while any request waits for memory.
     pub fn wide_window_bytes(&self) -> Option<u64> {
         let is_idle = self.waiting.pools.iter().all(|pool| pool.free.used() == 0);
-        is_idle.then(|| self.memory.bytes(Use::Waiting) / 4)
+        is_idle.then(|| self.memory.bytes(Use::Waiting) / WIDE_CALLS)
     }
 
     /// Takes the share for receiving a message.

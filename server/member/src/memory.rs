@@ -48,9 +48,11 @@ impl Use {
     /// Its part, and the limit from which it grows no more.
     fn part(self) -> (u64, u64) {
         match self {
-            Self::Waiting | Self::Decoded => (14, AMPLE_BYTES),
+            // The only one that refuses at once, so it is the largest.
+            Self::Waiting => (32, AMPLE_BYTES / 2),
+            Self::Decoded => (14, AMPLE_BYTES),
             Self::Received | Self::Events => (8, AMPLE_BYTES),
-            Self::Answers => (28, AMPLE_BYTES),
+            Self::Answers => (22, AMPLE_BYTES),
             Self::Committed | Self::Outboxes => (4, AMPLE_BYTES),
             Self::Unsaved => (16, AMPLE_CACHE_BYTES),
             Self::BlockCache => (8, AMPLE_CACHE_BYTES),

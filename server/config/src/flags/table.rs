@@ -340,7 +340,7 @@ pub(crate) const SERVED: &[Flag] = &[
         "memory-limit-bytes",
         Kind::Uint,
         "0",
-        "Memory that the member may use; caches and budgets are fractions of it. 0 for the limit of its control group, of the process or of the machine, whichever is lowest.",
+        "Memory that the member may use, at least 32 MiB; caches and budgets are fractions of it. 0 for the limit of its control group, of the process or of the machine, whichever is lowest.",
     ),
     served("max-txn-ops", Kind::Uint, "128", "Maximum number of operations in a transaction."),
     served(
