@@ -169,7 +169,7 @@ fn a_client_that_takes_no_answers_keeps_others_waiting_only_for_a_while() -> any
         &["--memory-limit-bytes=67108864".to_owned()],
     )?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
-    fill(&caller, "key", 80, 10_000)?;
+    fill(&caller, "key", 62, 10_000)?;
     let large = Call::new("KV/Txn", &txn([Op::RequestRange(prefix("key"))]));
     // Two such answers take the whole budget.
     let stalled = caller.run(|_| async {

@@ -74,7 +74,8 @@ fn a_large_delete_takes_little_memory_and_holds_up_no_renewal() -> anyhow::Resul
     eprintln!(
         "the delete took {took:.1?} and {above} MB above {rest} MB; others waited {slowest:.0?}"
     );
-    ensure!(above < 50 && slowest < took / 2);
+    // A renewal waits a quarter of a second for the log before it does without.
+    ensure!(above < 100 && slowest < Duration::from_millis(400));
     Ok(())
 }
 

@@ -49,24 +49,28 @@ enum Flood {
 
 #[test]
 fn a_member_with_256_mib_lives_and_answers() -> anyhow::Result<()> {
-    lives_and_answers(256 << 20)
+    // The limit comes after the start, when two caches already have their size.
+    lives_and_answers(256 << 20, true)
 }
 
 #[test]
 fn a_member_with_4_gib_lives_and_answers() -> anyhow::Result<()> {
-    lives_and_answers(4 << 30)
+    lives_and_answers(4 << 30, false)
 }
 
-fn lives_and_answers(limit_bytes: u64) -> anyhow::Result<()> {
+fn lives_and_answers(limit_bytes: u64, by_flag: bool) -> anyhow::Result<()> {
     programs::ensure_root()?;
     let files = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })?;
     let limit = MemoryLimit::new(limit_bytes)?;
+    let told = format!("--memory-limit-bytes={}", if by_flag { limit_bytes } else { 0 });
     let mut cluster =
-        Cluster::start(&Program::kvd()?, 1, &["--quota-backend-bytes=-1".to_owned()])?;
+        Cluster::start(&Program::kvd()?, 1, &["--quota-backend-bytes=-1".to_owned(), told])?;
     let (pid, url) = (cluster.members()[0].pid(), cluster.endpoints().remove(0));
     limit.hold(pid)?;
-    cluster.members()[0].wait_log("the memory limit has changed")?;
+    if !by_flag {
+        cluster.members()[0].wait_log("the memory limit has changed")?;
+    }
     let other = Caller::new(&cluster.endpoints())?;
     fill_store(&other, &url)?;
     let (mut table, mut slowest) = (String::new(), Duration::ZERO);

@@ -34,7 +34,7 @@ const TIME_ALLOWANCE: Duration = Duration::from_secs(2);
 /// Parts of Go's errors for the documented warnings that it finds only after it has parsed a chain.
 const LATE_ODDITIES: [&str; 3] = ["cannot parse", "cannot be matched", "failed to parse"];
 
-/// What kvd knows about a chain that it has accepted.
+/// The facts about a chain that kvd has accepted.
 #[derive(Debug)]
 struct Admitted {
     user: String,

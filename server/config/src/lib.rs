@@ -139,7 +139,7 @@ pub struct Config {
     pub request_bytes_max: usize,
     /// Maximum memory for one response that is not sent in pieces, in bytes; `None` for a part of the memory limit.
     pub response_bytes_max: Option<u64>,
-    /// The memory limit in bytes; `None` for that of the system.
+    /// The memory limit in bytes; `None` for the system's limit.
     pub memory_limit_bytes: Option<u64>,
     /// Maximum number of operations in a transaction.
     pub txn_ops_max: usize,

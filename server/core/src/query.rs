@@ -11,10 +11,8 @@ use crate::mvcc::hash::KvHash;
 use crate::outcome::{RangeAnswer, Rejection};
 use crate::quota::Quota;
 use crate::tables::Members;
-use crate::view::{Access, EncodedAnswer, EncodedRange, ReadError, View};
-
-/// The result of a query: an answer or a refusal, unless the device failed or may not be asked.
-pub type QueryResult<T> = Result<Result<T, Rejection>, ReadError>;
+pub use crate::view::QueryResult;
+use crate::view::{Access, EncodedAnswer, EncodedRange, View};
 
 /// A read of one [`View`].
 pub trait Query: Send + Sync + 'static {

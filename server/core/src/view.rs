@@ -43,6 +43,9 @@ pub use crate::mvcc::history::{Access, BlockUse, Converted, Run, Scrubbed, Spars
 pub use crate::mvcc::record::Record;
 pub use crate::outcome::ReadError;
 
+/// The result of a query: an answer or a refusal, unless the device failed or may not be asked.
+pub type QueryResult<T> = Result<Result<T, Rejection>, ReadError>;
+
 /// The continuous hashes of the state, equal on all members at the same index. One hash can't both be recomputed from a
 /// stored state and cover all of history, so there are two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -154,7 +154,7 @@ impl Budgets {
 /// A request that has no share yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival {
-    /// Whose it is.
+    /// Its client.
     pub flow: Flow,
     /// The bytes that its connection may hold of it while it waits.
     pub buffered: u64,

@@ -172,7 +172,7 @@ impl Interceptor {
         let (head, body) = request.into_parts();
         let claim = method.is_lasting().then(|| self.claim(&caller, &head.headers)).transpose()?;
         if claim.is_none() {
-            let always_bytes = self.node.budgets().memory.size(Use::Waiting);
+            let always_bytes = self.node.budgets().memory.size(Use::Decoded);
             observation.in_progress =
                 Some(self.retained.begin(caller.client.as_deref(), always_bytes)?);
         }

@@ -26,7 +26,7 @@ use super::limits::{MESSAGE_COPIES, SMALL_MESSAGE_BYTES, TXN_PART_BYTES};
 use super::messages::{self, PREFIX_BYTES};
 use super::{status, txn_parts};
 
-/// The time after which a message that is larger than its window shows that the line is long.
+/// The time after which a message of more than two windows shows that the line is long.
 const LONG_LINE: Duration = Duration::from_millis(20);
 
 /// The limits of the messages of one method.
@@ -152,7 +152,7 @@ impl<B: Body<Data = Bytes, Error = axum::Error> + Unpin> Incoming<B> {
         let message = match timeout(LONG_LINE, &mut taking).await {
             Ok(taken) => taken,
             Err(_elapsed) => {
-                let wide = budgets.wide_window_bytes().filter(|_| buffered < length as u64);
+                let wide = budgets.wide_window_bytes().filter(|_| 2 * buffered < length as u64);
                 if let Some((client, wide)) = client.zip(wide) {
                     // The library renews a window only after half of it was read.
                     let bytes = wide.min(2 * length as u64);

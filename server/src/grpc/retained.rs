@@ -1,6 +1,6 @@
 //! Bounds the memory of calls that last as long as their clients like: streams, their watches, and calls that wait for
-//! a lock; and that of all calls, once they are thousands. Only the memory that the process really uses limits them. An address leaves a part of it free, so it cannot keep
-//! other addresses out.
+//! a lock; also all other calls, once they are thousands. Only the memory that the process really uses limits them. An
+//! address leaves a part of it free, so it cannot keep other addresses out.
 
 use std::collections::HashMap;
 use std::fs;
@@ -18,6 +18,9 @@ use super::status;
 
 /// An address retains at most so many times the memory that is free.
 const OWN_FOR_FREE: usize = 3;
+
+/// With its message, its entry and its answer, a call in progress may yet take so many times its own bytes.
+const CALL_GROWTH: usize = 5;
 
 /// Growth in bytes after which the free memory is measured again.
 const MEASURE_BYTES: usize = 256 << 10;
@@ -75,8 +78,8 @@ impl Retained {
         })
     }
 
-    /// Begins a call that does not last. It is refused if the calls in progress take more than `always_bytes` and more than is free, unless
-    /// it is the only one of its connection.
+    /// Begins a call that does not last. It is refused if the calls in progress take more than `always_bytes` and may
+    /// outgrow the free memory, unless it is the only one of its connection.
     pub(super) fn begin(
         &self,
         client: Option<&Client>,
@@ -86,7 +89,7 @@ impl Retained {
         let has_others = own.as_ref().is_some_and(|own| Arc::strong_count(own) > 2);
         let bytes =
             (Arc::strong_count(&self.calls) as u64 * CALL_BYTES).try_into().unwrap_or(usize::MAX);
-        if has_others && bytes > always_bytes && bytes > (self.measure)(bytes) {
+        if has_others && bytes > always_bytes && CALL_GROWTH * bytes > (self.measure)(bytes) {
             return Err(status::unavailable(Unavailable::TooManyRequests));
         }
         Ok(InProgress { _counts: (Arc::clone(&self.calls), own) })

@@ -18,7 +18,7 @@ const ROOMY_BYTES: u64 = 2 << 30;
 /// Interval between reads of the system's limit. Kubernetes can resize a running container.
 const POLL: Duration = Duration::from_secs(2);
 
-/// The limit of the flag, or that of the system for as long as the current runtime runs.
+/// The flag's limit, or else the system's, which a task of the current runtime follows.
 pub(super) fn limit(config: &Config) -> Memory {
     let limit_bytes = config.memory_limit_bytes.unwrap_or_else(memory_bytes);
     kvd_allocator::return_memory_at_once(limit_bytes < ROOMY_BYTES);

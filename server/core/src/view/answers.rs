@@ -16,7 +16,7 @@ use crate::mvcc::index::Moment;
 use crate::mvcc::read::Reader;
 use crate::mvcc::txn;
 use crate::outcome::{DeleteAnswer, Fatal, OpAnswer, PutAnswer, RangeAnswer, Rejection, Response};
-use crate::query::QueryResult;
+use crate::view::QueryResult;
 
 /// The answer of a put, a delete or a transaction, with its keys apart.
 #[derive(Clone, Debug)]

@@ -23,8 +23,8 @@ use crate::mvcc::read::Reader;
 use crate::mvcc::write::check_put;
 use crate::mvcc::{compact, txn};
 use crate::outcome::{Applied, Rejection};
-use crate::query::QueryResult;
 use crate::range::KeyRange;
+use crate::view::QueryResult;
 
 impl View {
     /// Refuses a command that the state machine would refuse in this View. The View's meter counts what applying it and

@@ -28,7 +28,7 @@ pub(super) struct Lightest {
     begun: Instant,
     /// The sum of the flows' costs in this period, and that of their squares.
     sums: (f64, f64),
-    /// Of the last period: the usual cost, and that of the lightest steady flow.
+    /// The usual cost in the last period, and the lightest steady flow's cost.
     usual: f64,
     lightest: Option<u64>,
 }

@@ -64,7 +64,7 @@ impl Remains {
         &self.state
     }
 
-    /// Whether the last readable frame is the last acknowledged one. Then [`Self::state`] is what the log last reported.
+    /// Whether the last readable frame is the last acknowledged one. Then [`Self::state`] is the last reported state.
     #[must_use]
     pub fn is_end_certain(&self) -> bool {
         self.is_end_certain
