@@ -14,7 +14,7 @@ use kvd_core::command::{AlarmChange, AlarmKind, Command};
 use kvd_core::ids::{Index, MemberId};
 use kvd_storage::datadir::{DataDirError, Divergence, Marker, MarkerFiles};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::supervisor::Done;
 use crate::agreement::hear;
@@ -106,7 +106,7 @@ impl Comparison {
     }
 
     /// Returns when this member has taken the sample at this index, an alarm changes, or another member returns or has
-    /// found its own state wrong.
+    /// found its own state wrong; at the latest when its rebuilds are due to be forgotten.
     async fn until_news(&self, next: Index) {
         let (peers, mut probed) = (&self.cluster.peers, self.cluster.peers.probed());
         let mut alarms = self.availability.alarms().subscribe();
@@ -126,10 +126,11 @@ impl Comparison {
                 }
             }
         };
+        let since = self.agrees_since.unwrap_or_else(Instant::now);
         tokio::select! {
             _ = self.cluster.published.at_least(next) => {}
             Ok(()) = alarms.changed() => {}
-            _ = timeout(STATE_REBUILDS_FORGOTTEN_AFTER, changed) => {}
+            _ = timeout_at(since + STATE_REBUILDS_FORGOTTEN_AFTER, changed) => {}
         }
     }
 
