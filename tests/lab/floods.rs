@@ -1,7 +1,7 @@
 //! A member with a limit on its memory and a store of 200 MB gets each kind of expensive request from a thousand
 //! connections at once. It lives, and answers another client within a second.
 //!
-//! `KVD_ONLY` selects floods by their names.
+//! The second holds for a release build. `KVD_ONLY` selects floods by their names.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};

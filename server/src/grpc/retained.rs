@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_member::error::Unavailable;
 use kvd_member::limits::CALL_BYTES;
@@ -89,10 +89,30 @@ impl Retained {
         let has_others = own.as_ref().is_some_and(|own| Arc::strong_count(own) > 2);
         let bytes =
             (Arc::strong_count(&self.calls) as u64 * CALL_BYTES).try_into().unwrap_or(usize::MAX);
-        if has_others && bytes > always_bytes && CALL_GROWTH * bytes > (self.measure)(bytes) {
-            return Err(status::unavailable(Unavailable::TooManyRequests));
+        if has_others && bytes > always_bytes {
+            let (mut counts, growth) = (self.counts(), CALL_GROWTH * CALL_BYTES as usize);
+            if !self.grow(&mut counts, growth, CALL_GROWTH.saturating_mul(bytes)) {
+                return Err(status::unavailable(Unavailable::TooManyRequests));
+            }
         }
         Ok(InProgress { _counts: (Arc::clone(&self.calls), own) })
+    }
+
+    /// Counts growth, unless less than `spare` bytes would stay free. Only a new measurement refuses.
+    fn grow(&self, counts: &mut Counts, growth: usize, spare: usize) -> bool {
+        let fits = |counts: &Counts| spare.saturating_add(counts.grown + growth) <= counts.free;
+        if counts.grown >= MEASURE_BYTES || !fits(counts) {
+            (counts.free, counts.grown) = ((self.measure)(counts.total), 0);
+            if !fits(counts) {
+                return false;
+            }
+        }
+        counts.grown += growth;
+        true
+    }
+
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a new call.
@@ -122,19 +142,15 @@ impl Claim {
     }
 
     fn resize(&self, bytes: usize) -> bool {
-        let mut counts = self.retained.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.retained.counts();
         let before = self.bytes.load(Ordering::Relaxed);
         let own = counts.by_address.get(&self.address).copied().unwrap_or(0);
         let (own, growth) = (own - before + bytes, bytes.saturating_sub(before));
-        let fits = |counts: &Counts| own / OWN_FOR_FREE + counts.grown + growth <= counts.free;
-        if growth > 0 && (counts.grown >= MEASURE_BYTES || !fits(&counts)) {
-            (counts.free, counts.grown) = ((self.retained.measure)(counts.total), 0);
-            if !fits(&counts) {
-                return false;
-            }
+        if growth > 0 && !self.retained.grow(&mut counts, growth, own / OWN_FOR_FREE) {
+            return false;
         }
         self.bytes.store(bytes, Ordering::Relaxed);
-        (counts.grown, counts.total) = (counts.grown + growth, counts.total - before + bytes);
+        counts.total = counts.total - before + bytes;
         match own {
             0 => counts.by_address.remove(&self.address),
             _ => counts.by_address.insert(self.address, own),
