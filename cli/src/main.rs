@@ -40,6 +40,10 @@ use std::process::ExitCode;
 use crate::compat::name::Name;
 use crate::output::{Outcome, progress};
 
+/// A restore and a migration make mostly small allocations, on several threads.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let called = arguments.first().map_or(Name::Kvctl, |program| Name::of(program));

@@ -60,6 +60,7 @@ pub use tonic_prost::{ProstCodec, ProstDecoder};
 pub use grpc::health::v1 as health;
 pub use kvd::insight::v1 as insight;
 pub use kvd::members::v1 as members;
+pub use kvd::migration::v1 as migration;
 pub use kvd::peer::v1 as peer;
 pub use kvd::quota::v1 as quota;
 pub use kvd::v1 as session;
@@ -90,6 +91,12 @@ mod kvd {
         wire! {
             /// The progress of the members (`kvd/members.proto`).
             v1 = "kvd.members.v1"
+        }
+    }
+    pub(crate) mod migration {
+        wire! {
+            /// The copy of another cluster's history (`kvd/migration.proto`).
+            v1 = "kvd.migration.v1"
         }
     }
     pub(crate) mod peer {

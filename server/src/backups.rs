@@ -43,7 +43,7 @@ impl Backups {
         let key = config.key_file.as_deref().map(Key::read).transpose()?;
         let location = Location::new(&config.to)?;
         let schedule = Schedule { every: config.every, kept: config.kept };
-        let source = Source { node: Arc::clone(node), meters: meters.clone() };
+        let source = Source::new(Arc::clone(node), meters.clone());
         let (told, mut readiness) = (stop.clone(), node.readiness());
         meters.enable();
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
@@ -77,9 +77,16 @@ impl Backups {
 }
 
 /// This member, as the writer needs it.
-struct Source {
+pub struct Source {
     node: Arc<Node>,
     meters: BackupMeters,
+}
+
+impl Source {
+    /// Backs up this member, and reports to these meters.
+    pub fn new(node: Arc<Node>, meters: BackupMeters) -> Self {
+        Self { node, meters }
+    }
 }
 
 impl Member for Source {
@@ -118,6 +125,10 @@ impl Member for Source {
             return Err(io::Error::other("the state of this member differs from the quorum's"));
         }
         self.node.journal().entries_after(index).await
+    }
+
+    async fn entries_of_others(&self, index: Index) -> Option<Vec<Entry>> {
+        self.node.journal().entries_of_others(index).await
     }
 
     fn keep_log_after(&self, index: Index) {

@@ -3,7 +3,7 @@
 //! This crate is the shell around a member (`kvd-member`): etcd's services, HTTP, the peer port,
 //! and the order of start and stop.
 
-mod backups;
+pub mod backups;
 pub mod credentials;
 pub mod grpc;
 pub mod http;

@@ -215,7 +215,7 @@ fn an_outage_is_reported_and_leaves_no_gap_while_the_log_reaches() -> Result<()>
 }
 
 #[test]
-fn a_leader_that_has_just_received_a_snapshot_reports_its_gap() -> Result<()> {
+fn a_leader_that_has_just_received_a_snapshot_leaves_no_gap() -> Result<()> {
     let backups = Backups::new()?;
     let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=2", "--election-timeout=5000"];
     let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &backups.member_flags(&flags))?;
@@ -231,7 +231,8 @@ fn a_leader_that_has_just_received_a_snapshot_reports_its_gap() -> Result<()> {
 
     // The journal stands still, as it does between two of its parts.
     swap_location(&backups)?;
-    let lost = format!("--at={}", writer.put("key", "in the gap")?);
+    let unstored = format!("--at={}", writer.put("key", "in other logs")?);
+    writer.put("key", "after")?;
     write_until(&urls[old], "kvd_checkpoint_index")?;
     cluster.member(new).restart()?;
     wait::until("the restarted member leads", || {
@@ -241,11 +242,10 @@ fn a_leader_that_has_just_received_a_snapshot_reports_its_gap() -> Result<()> {
     })?;
     cluster.member(old).kill()?;
     swap_location(&backups)?;
-    wait::until("it shows the gap", || Ok(metric(&urls[new], "kvd_backup_gaps")? == Some(1)))?;
-    wait_for_gap(&backups)?;
-    ensure!(backups.refusal(&[&lost])?.contains("the journal has a gap"));
+    let restored = wait::ok("the journal goes on", || backups.restore(&[&unstored]))?;
+    ensure!(restored.value("key")?.as_deref() == Some("in other logs"));
     ensure!(backups.restore(&[&before])?.value("key")?.as_deref() == Some("before"));
-    ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("in the gap"));
+    ensure!(metric(&urls[new], "kvd_backup_gaps")? == Some(0));
     Ok(())
 }
 

@@ -149,6 +149,20 @@ fn the_old_cluster_refuses_clients_until_the_switch_is_undone() -> anyhow::Resul
 }
 
 #[test]
+fn the_saved_file_holds_leases_and_keeps_what_only_kvd_knows() -> anyhow::Result<()> {
+    let (kvd, folder) = (Program::kvd()?, memory_folder()?);
+    let old = Cluster::start_in_memory(&kvd, 1, &[])?;
+    run_all(&old, &["quota set /a/ --keys=5"])?;
+    let (_, places) = Migration::prepare(&old.endpoints(), None, folder.path(), 1, None)?;
+    let new = Cluster::start_at(&kvd, places, &[])?;
+    let target = Caller::new(&new.endpoints())?;
+    ensure!(has_lease(&target, HOLD)? && !has_lease(&Caller::new(&old.endpoints())?, HOLD)?);
+    let listed = target.run(|client| async move { client.quota_list(Default::default()).await })?;
+    ensure!(listed.quotas.len() == 1, "{listed:?}");
+    Ok(())
+}
+
+#[test]
 fn only_root_keeps_leases_from_expiring() -> anyhow::Result<()> {
     let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &["--bcrypt-cost=4".to_owned()])?;
     run_all(&cluster, &["user add nobody:n"])?;

@@ -17,6 +17,7 @@ use kvd_tests::backups::Backups;
 use kvd_tests::fault::bulk::fill;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::metric;
+use kvd_tests::pki::Pki;
 
 /// Bytes after which each response breaks off: a large download needs more attempts than `object_store` makes.
 const RESPONSE_BYTES: u64 = 700_000;
@@ -65,11 +66,11 @@ fn relay(client: &TcpStream, store: SocketAddr, faults: &Faults) -> Result<()> {
     Ok(writer.write_all(if is_lost { DENIED } else { &response })?)
 }
 
-/// Starts MinIO and its proxy, and returns kvd with the variables that lead there.
-fn start_store(backups: &mut Backups, faults: &Arc<Faults>) -> Result<(Running, Program)> {
-    let (data, host) = (backups.directory.path().join("minio"), loopback_address());
-    fs::create_dir_all(data.join("backups"))?;
-    let (address, console) = (SocketAddr::from((host, 9000)), format!("{host}:9001"));
+/// Starts MinIO, with TLS if its directory `certs` has a certificate.
+fn start_minio(backups: &Backups, address: SocketAddr) -> Result<Running> {
+    let (data, console) =
+        (backups.directory.path().join("minio"), format!("{}:9001", address.ip()));
+    fs::create_dir_all(&data)?;
     let mut minio = Command::new(programs::find("minio")?);
     minio.args([
         "server",
@@ -79,10 +80,20 @@ fn start_store(backups: &mut Backups, faults: &Arc<Faults>) -> Result<(Running, 
         "--console-address",
         &console,
     ]);
+    minio.arg("--certs-dir").arg(backups.directory.path().join("certs"));
     minio.arg(&data).env("HOME", &data).env("MINIO_UPDATE", "off");
     minio.envs([("MINIO_ROOT_USER", "tester"), ("MINIO_ROOT_PASSWORD", "tester-secret")]);
     let minio = Running::start(minio.stdout(Stdio::null()).stderr(Stdio::null()))?;
     wait::ok("MinIO listens", || Ok(TcpStream::connect(address)?))?;
+    Ok(minio)
+}
+
+/// Starts MinIO and its proxy, and returns kvd with the variables that lead there.
+fn start_store(backups: &mut Backups, faults: &Arc<Faults>) -> Result<(Running, Program)> {
+    let host = loopback_address();
+    fs::create_dir_all(backups.directory.path().join("minio/backups"))?;
+    let address = SocketAddr::from((host, 9000));
+    let minio = start_minio(backups, address)?;
     let (proxy, faults) = (TcpListener::bind((host, 9002))?, Arc::clone(faults));
     std::thread::spawn(move || {
         for client in proxy.incoming().flatten() {
@@ -90,12 +101,23 @@ fn start_store(backups: &mut Backups, faults: &Arc<Faults>) -> Result<(Running, 
             std::thread::spawn(move || relay(&client, address, &faults));
         }
     });
+    let kvd =
+        connect(backups, format!("http://{host}:9002"), ("AWS_ALLOW_HTTP", "true".to_owned()))?;
+    Ok((minio, kvd))
+}
+
+/// Returns kvd with the variables that lead to the bucket at this endpoint.
+fn connect(
+    backups: &mut Backups,
+    endpoint: String,
+    trust: (&'static str, String),
+) -> Result<Program> {
     backups.url = "s3://backups/of/kvd".to_owned();
     backups.variables = vec![
-        ("AWS_ENDPOINT", format!("http://{host}:9002")),
-        ("AWS_ALLOW_HTTP", "true".to_owned()),
+        ("AWS_ENDPOINT", endpoint),
         ("AWS_ACCESS_KEY_ID", "tester".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "tester-secret".to_owned()),
+        trust,
     ];
     let variables = backups.variables.iter().map(|(name, value)| format!("{name}={value} "));
     let (script, kvd) = (backups.directory.path().join("kvd"), programs::kvd()?);
@@ -103,7 +125,69 @@ fn start_store(backups: &mut Backups, faults: &Arc<Faults>) -> Result<(Running, 
     fs::write(&script, format!("#!/bin/sh\nexec env {variables}'{}' \"$@\"\n", kvd.display()))?;
     fs::set_permissions(&script, Permissions::from_mode(0o755))?;
     wait::ok("MinIO has the bucket", || backups.list())?;
-    Ok((minio, Program::Kvd(script)))
+    Ok(Program::Kvd(script))
+}
+
+/// Object Lock includes versioning.
+#[test]
+fn a_locked_bucket_behind_a_private_ca_keeps_backups() -> Result<()> {
+    let (mut backups, host) = (Backups::new()?, loopback_address());
+    let (pki, certs) = (Pki::new(&[host])?, backups.directory.path().join("certs"));
+    fs::create_dir(&certs)?;
+    fs::copy(pki.file("server.crt"), certs.join("public.crt"))?;
+    fs::copy(pki.file("server.key"), certs.join("private.key"))?;
+    let _minio = start_minio(&backups, SocketAddr::from((host, 9000)))?;
+    let (endpoint, ca) = (format!("https://{host}:9000"), pki.file("ca.crt").display().to_string());
+    let put = |path: &str, more: [&str; 2]| -> Result<()> {
+        let mut curl = Command::new(programs::find("curl")?);
+        curl.args([
+            "--silent",
+            "--fail-with-body",
+            "--noproxy",
+            "*",
+            "--request",
+            "PUT",
+            "--cacert",
+            &ca,
+        ]);
+        curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "tester:tester-secret"]);
+        curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]).args(more);
+        let output = curl.arg(format!("{endpoint}/{path}")).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    };
+    wait::ok("the bucket is made", || {
+        put("backups", ["--header", "x-amz-bucket-object-lock-enabled: true"])
+    })?;
+    let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+        <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+    put("backups?object-lock=", ["--data", rule])?;
+    let kvd = connect(&mut backups, endpoint, ("AWS_CA_BUNDLE", ca))?;
+
+    let flags = backups.member_flags(&["--backup-keep=1ms"]);
+    let mut cluster = Cluster::start_in_memory(&kvd, 1, &flags)?;
+    let caller = Caller::new(&cluster.endpoints())?;
+    backups.wait_for(1)?;
+    // The next snapshot is uploaded in parts.
+    fill(&caller, "large/", 9, 1_000_000)?;
+    cluster.member(0).terminate()?;
+    cluster.member(0).restart()?;
+    wait::until("a large snapshot is stored", || {
+        Ok(backups.list()?.iter().any(|it| it["revision"] != 1))
+    })?;
+    caller.put("key", "locked")?;
+    wait::ok("the journal has it", || {
+        ensure!(backups.restore(&[])?.value("key")?.is_some());
+        Ok(())
+    })?;
+    cluster.member(0).terminate()?;
+    cluster.member(0).restart()?;
+    wait::until("the first snapshot is hidden", || Ok(backups.list()?[0]["revision"] != 1))?;
+    ensure!(backups.restore(&[])?.value("key")?.as_deref() == Some("locked"));
+
+    backups.variables.push(("AWS_CA_BUNDLE", pki.file("ca.key").display().to_string()));
+    ensure!(backups.refusal(&[])?.contains("the file has no certificate"));
+    Ok(())
 }
 
 #[test]

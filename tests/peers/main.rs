@@ -26,6 +26,7 @@ mod moves;
 mod openssl;
 mod prometheus;
 mod reclaim;
+mod revisions;
 mod rights;
 mod sessions;
 mod snap;

@@ -457,3 +457,24 @@ fn the_members_of_a_new_etcd_agree_after_a_backlog() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+/// `--to` does not name that member.
+#[test]
+fn a_switch_finds_the_one_member_that_differs() -> anyhow::Result<()> {
+    let (folder, etcdutl) = (memory_folder()?, Etcd::V3_7.program("etcdutl")?);
+    let [old, other] = [(); 2].map(|()| Cluster::start_in_memory(&Program::kvd()?, 1, &[]));
+    let (old, other) = (old?, other?);
+    Caller::new(&old.endpoints())?.put("k", "right")?;
+    Caller::new(&other.endpoints())?.put("k", "wrong")?;
+    let (mut moving, places) =
+        Migration::prepare(&old.endpoints(), None, folder.path(), 3, Some(&etcdutl))?;
+    let wrong = memory_folder()?;
+    Migration::prepare(&other.endpoints(), None, wrong.path(), 0, None)?;
+    std::fs::remove_dir_all(folder.path().join("m2"))?;
+    migration::restore(&wrong.path().join("snapshot.db"), &places, 2, Some(&etcdutl))?;
+    moving.new = places[0].client_url();
+    let _new = Cluster::start_at(&Program::etcd_of(Etcd::V3_7)?, places, &[])?;
+    let refused = moving.run(&["switch"]).err().context("the switch has succeeded")?.to_string();
+    ensure!(refused.contains("its members differ") && refused.contains("on m2 ("), "{refused}");
+    Ok(())
+}

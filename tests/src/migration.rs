@@ -36,20 +36,9 @@ impl Migration {
         let places: Vec<Place> = (0..members).map(|_| Place::new(folder.to_owned())).collect();
         let new = places.iter().map(Place::client_url).collect::<Vec<_>>().join(",");
         let migration = Self { old: old.join(","), new, user };
-        let folder = folder.to_str().context("temporary directories are text")?;
-        let file = format!("{folder}/snapshot.db");
-        migration.run(&["save", &file])?;
-        let peers = places.iter().enumerate().map(|(at, it)| format!("m{at}={}", it.peer_url()));
-        let peers = format!("--initial-cluster={}", peers.collect::<Vec<_>>().join(","));
-        for (at, place) in places.iter().enumerate() {
-            let (name, data_dir) = (format!("--name=m{at}"), format!("--data-dir={folder}/m{at}"));
-            let url = format!("--initial-advertise-peer-urls={}", place.peer_url());
-            let words = ["snapshot", "restore", &file, &name, &data_dir, &peers, &url];
-            match etcdutl {
-                Some(etcdutl) => run(etcdutl, &words)?,
-                None => run(&kvctl()?, &[&words[..], &["--bump-revision=0"]].concat())?,
-            };
-        }
+        let file = folder.join("snapshot.db");
+        migration.run(&["save", file.to_str().context("temporary directories are text")?])?;
+        (0..members).try_for_each(|at| restore(&file, &places, at, etcdutl))?;
         Ok((migration, places))
     }
 
@@ -84,6 +73,25 @@ impl Migration {
             command.args(["--to", &self.new]);
         }
         Ok(command)
+    }
+}
+
+/// Restores a file for the member at one of these places: for kvd, or for etcd if its `etcdutl` is given.
+pub fn restore(
+    file: &Path,
+    places: &[Place],
+    at: usize,
+    etcdutl: Option<&Path>,
+) -> anyhow::Result<()> {
+    let peers = places.iter().enumerate().map(|(at, it)| format!("m{at}={}", it.peer_url()));
+    let peers = format!("--initial-cluster={}", peers.collect::<Vec<_>>().join(","));
+    let (file, name) = (file.display().to_string(), format!("--name=m{at}"));
+    let data_dir = format!("--data-dir={}/m{at}", places[at].folder.display());
+    let url = format!("--initial-advertise-peer-urls={}", places[at].peer_url());
+    let words = ["snapshot", "restore", &file, &name, &data_dir, &peers, &url];
+    match etcdutl {
+        Some(etcdutl) => run(etcdutl, &words).map(drop),
+        None => run(&kvctl()?, &[&words[..], &["--bump-revision=0"]].concat()).map(drop),
     }
 }
 

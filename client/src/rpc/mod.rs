@@ -6,6 +6,7 @@ mod insight;
 mod kv;
 mod lease;
 mod maintenance;
+mod migration;
 mod quota;
 mod recipes;
 

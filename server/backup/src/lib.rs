@@ -26,7 +26,9 @@ mod writer;
 pub use self::plan::{Moment, Span, StateId};
 pub use self::recovery::{Recovered, Request, Verified};
 pub use self::repository::Repository;
-pub use self::restore::{Restore, Restored, begin_log, restore, restore_from, write_first_state};
+pub use self::restore::{
+    Restore, Restored, Take, begin_log, pieces_of, restore, restore_from, write_first_state,
+};
 pub use self::salvage::{Holding, Missing, Salvage};
 pub use self::seal::Key;
 pub use self::store::{Chunks, Location, Object, Store, Timeout, Wanted};

@@ -3,8 +3,8 @@
 //!
 //! The flags are parsed as the member does, so that the restored member starts with the same flags.
 //!
-//! Nothing is written before the whole file was checked. A data directory is created completely and durably, or not at
-//! all. The restored state depends only on the file and the flags, so all members start with the same state at the same
+//! The file is checked while its state is written beside the data directory, which is created completely and durably, or
+//! not at all. The restored state depends only on the file and the flags, so all members start with the same state at the same
 //! log entry, and elect a leader as after a normal restart.
 
 use std::fs::{DirBuilder, File};
@@ -12,7 +12,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
-use std::thread;
+use std::{io, thread};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use kvd_config::{Config, Invocation};
@@ -36,8 +36,12 @@ use rand::TryRng as _;
 /// Size of the first log segment, which holds only a vote and the start of the log. The member creates larger ones.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// Pieces of a few kilobytes that are read ahead.
-const PIECES_AHEAD: usize = 256;
+/// Bytes of pieces that go to the writing thread together, and batches that are read ahead while that waits for a sync.
+const BATCH_BYTES: usize = 512 << 10;
+const BATCHES_AHEAD: usize = 32;
+
+/// Takes the next piece of a state.
+pub type Take<'a> = &'a mut dyn FnMut(Piece) -> io::Result<()>;
 
 /// The options of a restore.
 #[derive(Clone, Debug)]
@@ -81,12 +85,30 @@ pub fn restore(options: &Restore) -> anyhow::Result<Restored> {
     options.check()?;
     let name = options.file.display();
     let mut file = SnapshotFile::open(&options.file).with_context(|| name.to_string())?;
-    file.check(!options.skip_hash_check).with_context(|| name.to_string())?;
-    restore_from(file, options)
+    let needs_hash = !options.skip_hash_check;
+    let read =
+        |take: Take<'_>| file.checked_pieces(needs_hash, take).with_context(|| name.to_string());
+    let restored = create(read, options)?;
+    Ok(Restored { warnings: file.warnings(), ..restored })
 }
 
 /// Creates a data directory from a state that was checked, instead of the options' file.
 pub fn restore_from(mut file: SnapshotFile<File>, options: &Restore) -> anyhow::Result<Restored> {
+    let restored = create(pieces_of(&mut file), options)?;
+    Ok(Restored { warnings: file.warnings(), ..restored })
+}
+
+/// Reads a state that was checked.
+pub fn pieces_of(
+    file: &mut SnapshotFile<File>,
+) -> impl FnOnce(Take<'_>) -> anyhow::Result<()> + Send {
+    |take| file.pieces(|piece| Ok(take(piece)?))
+}
+
+fn create(
+    read: impl FnOnce(Take<'_>) -> anyhow::Result<()> + Send,
+    options: &Restore,
+) -> anyhow::Result<Restored> {
     let config = member_flags(options)?;
     let data_dir = options.data_dir.clone().unwrap_or_else(|| config.data_dir.clone());
     let existed = data_dir.exists();
@@ -96,12 +118,12 @@ pub fn restore_from(mut file: SnapshotFile<File>, options: &Restore) -> anyhow::
         .create(&data_dir)
         .with_context(|| format!("cannot create {}", data_dir.display()))?;
     let place = NewMemberDir::take(Arc::new(RealDisk::new(&data_dir)), &data_dir)?;
-    let built = build(&mut file, &config, &place.beside(), options.revisions_skipped);
+    let built = build(read, &config, &place.beside(), options.revisions_skipped);
     match built {
         Ok((identity, revision)) => {
             place.fill()?;
             let (cluster_id, member_id) = (identity.cluster, identity.member);
-            Ok(Restored { data_dir, cluster_id, member_id, revision, warnings: file.warnings() })
+            Ok(Restored { data_dir, cluster_id, member_id, revision, warnings: Vec::new() })
         }
         Err(error) => {
             let clear = || -> anyhow::Result<()> {
@@ -144,7 +166,7 @@ fn and_remains(error: anyhow::Error, folder: &Path, cleared: anyhow::Result<()>)
 }
 
 fn build(
-    file: &mut SnapshotFile<File>,
+    read: impl FnOnce(Take<'_>) -> anyhow::Result<()> + Send,
     config: &Config,
     root: &Path,
     revisions_skipped: i64,
@@ -161,7 +183,7 @@ fn build(
     let mut data_dir = DataDir::open_or_create(Arc::clone(&disk), root, Some(identity))?;
     let members = Membership { voters: vec![founders.keys().copied().collect()], nodes: founders };
     let founding = Founding::default();
-    let meta = write_first_state(file, &mut data_dir, founding, members, revisions_skipped)?;
+    let meta = write_first_state(read, &mut data_dir, founding, members, revisions_skipped)?;
     data_dir.markers().write(&Marker::Founding(false))?;
     match &config.wal_dir {
         Some(folder) => begin_log_outside(&mut data_dir, folder, meta.applied, random)?,
@@ -170,9 +192,9 @@ fn build(
     Ok((identity, meta.revision))
 }
 
-/// Writes the file's state durably into a new data directory, as the first state of a cluster with these members.
+/// Writes the state that `read` passes on durably into a new data directory, as the first state of a cluster with these members.
 pub fn write_first_state(
-    file: &mut SnapshotFile<File>,
+    read: impl FnOnce(Take<'_>) -> anyhow::Result<()> + Send,
     data_dir: &mut DataDir,
     mut founding: Founding,
     members: Membership,
@@ -196,14 +218,30 @@ pub fn write_first_state(
         }
         Ok(())
     };
-    let (ready, pieces) = mpsc::sync_channel(PIECES_AHEAD);
+    let (ready, batches) = mpsc::sync_channel(BATCHES_AHEAD);
     // One thread reads the file while this one writes the store.
     thread::scope(|scope| {
         let reading = scope.spawn(move || {
-            file.pieces(|piece| ready.send(piece).context("the store takes no more"))
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            read(&mut |piece| {
+                let is_last = matches!(piece, Piece::End);
+                if let Piece::Block { block: content, .. } | Piece::Row { row: content, .. } =
+                    &piece
+                {
+                    bytes += content.len();
+                }
+                batch.push(piece);
+                if is_last || bytes >= BATCH_BYTES {
+                    bytes = 0;
+                    ready
+                        .send(std::mem::take(&mut batch))
+                        .map_err(|_| io::ErrorKind::BrokenPipe)?;
+                }
+                Ok(())
+            })
         });
         // If writing fails, this ends the reading as well.
-        for piece in pieces {
+        for piece in batches.into_iter().flatten() {
             founding.take(piece)?.map_or(Ok(()), &mut put)?;
         }
         reading.join().unwrap_or_else(|panic| resume_unwind(panic))

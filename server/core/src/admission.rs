@@ -28,6 +28,7 @@ pub(crate) fn check_alarms(tables: &Tables, command: &Command) -> Result<(), Rej
         | Command::DeleteRange(_)
         | Command::Compact(_)
         | Command::LeaseRevoke(_)
+        | Command::Import(_)
         | Command::LeaseExpire(_) => true,
         // Renewals continue, as in etcd, where they are not log entries.
         Command::LeaseRenew(_)

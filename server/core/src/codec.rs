@@ -8,6 +8,7 @@
 mod auth;
 mod compressed;
 mod format;
+mod import;
 mod outcome;
 mod payload;
 mod proposal;

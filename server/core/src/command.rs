@@ -5,6 +5,7 @@
 
 mod auth;
 mod compressed;
+mod import;
 mod query;
 mod quota;
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 
 pub use self::auth::{AuthChange, Permission, PermissionKind};
 pub use self::compressed::{Compressed, DictionaryChange};
+pub use self::import::{HOLD, Import, LeaseTimes};
 pub use self::query::{RangeQuery, RevisionFilter, SortOrder, SortTarget};
 pub use self::quota::{Limits, QuotaChange, Scope, UNLIMITED};
 use crate::ids::{ChangeId, Incarnation, Index, LeaseId, LogId, MemberId, RequestId};
@@ -130,6 +132,8 @@ pub enum Command {
     Dictionary(DictionaryChange),
     /// Declares that no copy of these values is left: each change with the bytes of its stub.
     DeclareLost(Vec<(ChangeId, Bytes)>),
+    /// Copies a part of another cluster's history.
+    Import(Import),
 }
 
 /// Writes one key.
@@ -358,8 +362,10 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Self::Put(_) | Self::LeaseGrant(_) | Self::Dictionary(DictionaryChange::Add(_)) => true,
-            Self::Txn(txn) => txn.puts(),
+            Self::Import(Import::Leases(_)) => true,
+            Self::Txn(txn) | Self::Import(Import::Changes(_, txn)) => txn.puts(),
             Self::DeleteRange(_)
+            | Self::Import(Import::LeaseEnd(..))
             | Self::Compact(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
@@ -381,7 +387,7 @@ impl Command {
     pub fn sum_over_puts(&self, measure: fn(&Put) -> usize) -> usize {
         match self {
             Self::Put(put) => measure(put),
-            Self::Txn(txn) => txn.sum_over_puts(measure),
+            Self::Txn(txn) | Self::Import(Import::Changes(_, txn)) => txn.sum_over_puts(measure),
             _ => 0,
         }
     }
@@ -395,7 +401,7 @@ impl Command {
     pub(crate) fn change_puts(&mut self, change: &mut dyn FnMut(&mut Put)) {
         match self {
             Self::Put(put) => change(put),
-            Self::Txn(txn) => txn.change_puts(change),
+            Self::Txn(txn) | Self::Import(Import::Changes(_, txn)) => txn.change_puts(change),
             _ => {}
         }
     }

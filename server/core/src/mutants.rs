@@ -262,6 +262,12 @@ mutants! {
     UploadsLeftBehind = "uploads-left-behind",
     /// The metrics show no gap in the journal.
     GapUnreported = "gap-unreported",
+    /// A leader continues the journal only from its own log.
+    JournalOfOwnLog = "journal-of-own-log",
+    /// A gap in the journal stays, although a member with its entries has come back.
+    GapsStayOpen = "gaps-stay-open",
+    /// A leader stores the roster of its backups only when the members change.
+    RosterWrittenOnce = "roster-written-once",
 }
 
 /// Whether this fault is active. Without the feature it never is, and its code is not even compiled.

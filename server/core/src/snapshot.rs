@@ -22,7 +22,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use self::blocks::Blocks;
 pub use self::builder::{Packer, StateBuilder};
-pub use self::export::Export;
+pub use self::export::{Export, add_lease};
 use crate::checkpoint::{BlockId, Meta, Table};
 use crate::codec::{self, DecodeError};
 use crate::compression::Dictionaries;

@@ -6,6 +6,7 @@
 mod check;
 mod commands;
 mod dictionaries;
+mod import;
 mod keys;
 mod leases;
 mod open;

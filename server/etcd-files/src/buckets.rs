@@ -18,7 +18,9 @@ mod tables;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(crate) use self::export::put_own;
 pub use self::export::{FileStream, Plan};
+pub(crate) use self::import::Own;
 pub use self::import::{Import, Imported};
 pub use self::tables::names_left_out;
 
@@ -49,6 +51,6 @@ pub const OWN: &str = "x-kvd";
 const DIGEST: &[u8] = b"digest";
 
 /// An entry's share of the digest, which is the sum of all shares.
-fn share(bucket: &[u8], key: &[u8], value: &[u8]) -> u64 {
+pub(crate) fn share(bucket: &[u8], key: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64_with_seed(key, xxh3_64_with_seed(bucket, 0)))
 }

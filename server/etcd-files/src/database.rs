@@ -6,14 +6,17 @@ use bytes::Bytes;
 use kvd_core::checkpoint::BlockId;
 use kvd_core::ids::ChangeId;
 use kvd_core::snapshot::{Packer, Piece};
-use kvd_core::view::record_key;
+use kvd_core::view::{Record, record_key};
 
 use crate::bbolt::{Db, ReadAt};
 use crate::buckets::{Import, Imported, KEY, records};
 use crate::error::FileError;
 
-/// Reads the whole database.
-pub(crate) fn read(source: &impl ReadAt) -> Result<Import, FileError> {
+/// Reads the whole database, and passes each record of its history on.
+pub(crate) fn read(
+    source: &impl ReadAt,
+    mut pass: impl FnMut(Record) -> Result<(), FileError>,
+) -> Result<Import, FileError> {
     let db = Db::open(source)?;
     let mut import = Import::default();
     for bucket in db.root().buckets() {
@@ -21,7 +24,7 @@ pub(crate) fn read(source: &impl ReadAt) -> Result<Import, FileError> {
         import.bucket(name);
         for entry in bucket.entries() {
             let (key, value) = entry?;
-            import.take(&key, &value)?;
+            import.take(&key, &value)?.map_or(Ok(()), &mut pass)?;
         }
     }
     Ok(import)
@@ -33,12 +36,19 @@ pub(crate) fn pieces<E: From<FileError>>(
     state: &Imported,
     mut take: impl FnMut(Piece) -> Result<(), E>,
 ) -> Result<(), E> {
-    take(Piece::Header { meta: Box::new(state.meta.clone()), base: None })?;
-    for (table, id, row) in &state.rows {
-        take(Piece::Row { table: *table, id: id.clone(), row: row.clone() })?;
-    }
+    tables(state, &mut take)?;
     history(source, &mut take)?;
     take(Piece::End)
+}
+
+/// Passes the header and the rows to `take`.
+pub(crate) fn tables<E>(
+    state: &Imported,
+    mut take: impl FnMut(Piece) -> Result<(), E>,
+) -> Result<(), E> {
+    take(Piece::Header { meta: Box::new(state.meta.clone()), base: None })?;
+    let mut rows = state.rows.iter().cloned();
+    rows.try_for_each(|(table, id, row)| take(Piece::Row { table, id, row }))
 }
 
 /// Passes the whole history to `take`, in blocks.

@@ -13,8 +13,8 @@ use std::thread;
 use kvd_core::command::Entry;
 use kvd_core::ids::Revision;
 use kvd_core::snapshot::stream_file::{self, HEAD_BYTES, Head};
-use kvd_core::snapshot::{Capture, Piece};
-use kvd_core::view::{Access, KvHash, View};
+use kvd_core::snapshot::{Capture, Packer, Piece};
+use kvd_core::view::{Access, KvHash, Record, View};
 use ring::digest::{self, SHA256_OUTPUT_LEN};
 
 use crate::bbolt::{Db, ReadAt};
@@ -204,6 +204,36 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
     /// Reads the whole file, and checks its hash and that its content is a consistent state. Without `needs_hash`, a
     /// missing or wrong hash is ignored. A data directory needs no hash, but its log.
     pub fn check(&mut self, needs_hash: bool) -> Result<Checked, FileError> {
+        self.check_passing(needs_hash, |_| Ok(()))
+    }
+
+    /// The same, and passes every piece of the state to `take`, whose error ends the reading. A database is read only once,
+    /// so its blocks come before its header, and count only if this call succeeds.
+    pub fn checked_pieces(
+        &mut self,
+        needs_hash: bool,
+        mut take: impl FnMut(Piece) -> io::Result<()>,
+    ) -> Result<(), FileError> {
+        let mut take = |piece| take(piece).map_err(FileError::from);
+        if self.data_dir.is_some() || !matches!(self.format, Format::Database(None)) {
+            self.check(needs_hash)?;
+            return self.pieces(take);
+        }
+        let mut packer = Packer::default();
+        let mut pass =
+            |full: Option<_>| full.map_or(Ok(()), |(id, block)| take(Piece::Block { id, block }));
+        self.check_passing(needs_hash, |record| pass(packer.push(record)))?;
+        pass(packer.finish())?;
+        let Format::Database(Some(state)) = &self.format else { return Err(FileError::Foreign) };
+        database::tables(&state.database, &mut take)?;
+        take(Piece::End)
+    }
+
+    fn check_passing(
+        &mut self,
+        needs_hash: bool,
+        pass: impl FnMut(Record) -> Result<(), FileError>,
+    ) -> Result<Checked, FileError> {
         let needs_hash = needs_hash && self.data_dir.is_none();
         if needs_hash && !self.has_hash {
             return Err(FileError::NoHash);
@@ -214,7 +244,7 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
             let hash = scope.spawn(|| hash(source, size_bytes));
             let content = match self.format {
                 Format::Database(_) => {
-                    database::read(source).map(|import| Content::Database(Box::new(import)))
+                    database::read(source, pass).map(|import| Content::Database(Box::new(import)))
                 }
                 Format::Stream(head) => stream::check(source, head).map(Content::Stream),
             };

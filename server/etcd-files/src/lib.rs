@@ -8,7 +8,7 @@
 //!   wal                the log's segments -> entries -> commands -> a state
 //!   database, overlay  a whole database as a state, and as the store below a replay
 //!   data_dir, file     the data directory of a stopped etcd, or a snapshot file: opened, checked and read
-//!   lease_times        copies a snapshot, and adds the time that its leases have left
+//!   lease_times        copies a snapshot for a migration, with one more lease and the time that the others have left
 //!   storage_version    rewrites a stopped etcd's database for another minor version
 //! ```
 //!

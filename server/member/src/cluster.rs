@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use kvd_core::ids::MemberId;
+use kvd_core::ids::{Index, MemberId};
 use kvd_core::view::View;
 use kvd_proto::peer::Report;
+use tokio::sync::watch;
 
 use crate::apply::Published;
 use crate::budget::Budgets;
@@ -25,6 +26,9 @@ pub(crate) struct Cluster {
     pub(crate) unlogged: Arc<Unlogged>,
     pub(crate) space: Arc<Space>,
     pub(crate) budgets: Arc<Budgets>,
+    /// The last entry that the journal of backups has; `None` without backups. Followers learn it from the leader, so
+    /// that any of them can continue the journal.
+    pub(crate) journaled: Option<watch::Sender<Index>>,
 }
 
 impl Cluster {
@@ -64,6 +68,7 @@ impl Cluster {
         Report {
             room: Some(self.space.report()),
             writers: Some(self.budgets.writes.report()),
+            journaled: self.journaled.as_ref().map(|it| it.borrow().0),
             ..self.unlogged.tell(self.handovers.report())
         }
     }
@@ -72,6 +77,11 @@ impl Cluster {
     pub(crate) fn note_report(&self, from: MemberId, report: &Report) {
         self.handovers.note(from, report);
         self.unlogged.note(report);
+        if let Some((own, index)) = self.journaled.as_ref().zip(report.journaled)
+            && self.leader() == Some(from)
+        {
+            own.send_replace(Index(index));
+        }
     }
 
     /// A member's name; empty until the member has published it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvd_core::ids::{Index, MemberId};
+use kvd_core::ids::MemberId;
 use kvd_storage::log::RaftLog;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
@@ -48,8 +48,6 @@ pub(crate) struct Handles<'a> {
     pub(crate) readers: ReaderPool,
     /// Threads for clients' long reads.
     pub(crate) scanners: ReaderPool,
-    /// The last entry that the journal of backups no longer needs.
-    pub(crate) journaled: watch::Sender<Index>,
     /// Other members whose state is known to be wrong.
     pub(crate) odd_members: watch::Sender<BTreeSet<MemberId>>,
     pub(crate) leader_changes: Counter,

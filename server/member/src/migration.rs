@@ -1,14 +1,11 @@
-//! The two marks by which `kvctl migrate` changes what a member does. Both are ordinary replicated state, so they
+//! The two marks by which `kvctl migrate` changes what a member does: an alarm, and the lease [`HOLD`]. Both are ordinary replicated state, so they
 //! outlast restarts and leaders, and etcd and earlier releases store them without acting on them.
 
-use kvd_core::command::{AlarmKind, Command};
-use kvd_core::ids::{LeaseId, MemberId};
+use kvd_core::command::{AlarmKind, Command, HOLD};
+use kvd_core::ids::MemberId;
 use kvd_core::view::View;
 
 use crate::error::Unavailable;
-
-/// While the new cluster has this lease, no other lease expires there: the old cluster decides when they end.
-pub(crate) const HOLD: LeaseId = LeaseId(i64::from_be_bytes(*b"migrate!"));
 
 /// With this alarm, the old cluster serves no keys and renews no leases: the new one has taken over.
 pub(crate) const MOVED: (MemberId, AlarmKind) =

@@ -177,9 +177,12 @@ impl Interceptor {
                 Some(self.retained.begin(caller.client.as_deref(), always_bytes)?);
         }
         let limits = self.node.limits();
+        let bytes_max = limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES);
+        let imports = method.id.service == methods::MIGRATION;
+        let imported = imports.then(|| self.node.writer().import_bytes_max()).flatten();
         let intake = Intake {
             budgets: Arc::clone(self.node.budgets()),
-            bytes_max: limits.request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES),
+            bytes_max: bytes_max.max(imported.unwrap_or(0)),
             txn_parts_max: method.has(Flag::Transaction).then(|| txn_parts_max(limits.txn_ops_max)),
         };
         let body = observation.received(body);

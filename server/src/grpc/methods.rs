@@ -131,6 +131,7 @@ pub(crate) const ELECTION: &str = "v3electionpb.Election";
 pub(crate) const SESSIONS: &str = "kvd.v1.Sessions";
 pub(crate) const MEMBERS: &str = "kvd.members.v1.Members";
 pub(crate) const QUOTAS: &str = "kvd.quota.v1.Quotas";
+pub(crate) const MIGRATION: &str = "kvd.migration.v1.Migration";
 pub(crate) const INSIGHT: &str = "kvd.insight.v1.Insight";
 pub(crate) const HEALTH: &str = "grpc.health.v1.Health";
 
@@ -208,6 +209,7 @@ pub(super) const METHODS: &[Method] = &[
     method(QUOTAS, "QuotaSet", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaRemove", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaList", UNARY, Right::Root, &[Lists, Unbilled]),
+    method(MIGRATION, "Import", UNARY, Right::Root, &[]),
     method(INSIGHT, "About", UNARY, Right::User, &[OnLearners, Lists, Unbilled]),
     method(INSIGHT, "Survey", UNARY, Right::User, &[OnLearners, Lists, Reports, Unbilled]),
     // Not counted against the budget, because it names the client that has used it up.
@@ -237,6 +239,6 @@ mod tests {
         );
         assert_eq!(method_of("/a.B/C"), Err(Unknown::Service("a.B")));
         assert_eq!(method_of("/"), Err(Unknown::Service("")));
-        assert_eq!(METHODS.len(), 67);
+        assert_eq!(METHODS.len(), 68);
     }
 }

@@ -87,10 +87,10 @@ impl Retained {
     ) -> Result<InProgress, Status> {
         let own = client.map(|client| Arc::clone(&*client.connection.calls));
         let has_others = own.as_ref().is_some_and(|own| Arc::strong_count(own) > 2);
-        let bytes =
-            (Arc::strong_count(&self.calls) as u64 * CALL_BYTES).try_into().unwrap_or(usize::MAX);
+        let each = usize::try_from(CALL_BYTES).unwrap_or(usize::MAX);
+        let bytes = Arc::strong_count(&self.calls).saturating_mul(each);
         if has_others && bytes > always_bytes {
-            let (mut counts, growth) = (self.counts(), CALL_GROWTH * CALL_BYTES as usize);
+            let (mut counts, growth) = (self.counts(), CALL_GROWTH * each);
             if !self.grow(&mut counts, growth, CALL_GROWTH.saturating_mul(bytes)) {
                 return Err(status::unavailable(Unavailable::TooManyRequests));
             }

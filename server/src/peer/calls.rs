@@ -182,6 +182,16 @@ impl Peer for PeerService {
         Ok(Response::new(reply))
     }
 
+    async fn applied_entries(
+        &self,
+        request: Request<peer::AppliedEntriesRequest>,
+    ) -> Result<Response<peer::AppliedEntriesReply>, Status> {
+        let sent = self.node.traffic(self.node.check(request.metadata())?.member_id).sent;
+        let reply = self.node.applied_entries(request.into_inner()).await?;
+        sent.inc_by(reply.encoded_len() as u64);
+        Ok(Response::new(reply))
+    }
+
     async fn exchange(
         &self,
         request: Request<peer::Report>,

@@ -17,6 +17,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod members;
+mod migration;
 mod quota;
 mod range;
 mod range_stream;
@@ -152,6 +153,7 @@ impl Api {
             methods::SESSIONS => sessions::open(&self.node, request).boxed(),
             methods::MEMBERS => self.members.answer(request).boxed(),
             methods::QUOTAS => self.quotas.answer(request).boxed(),
+            methods::MIGRATION => migration::import(&self.node, request).boxed(),
             methods::INSIGHT => self.insight.answer(request).boxed(),
             methods::HEALTH => return self.health.answer(&request),
             _ => return Err(request.unknown()),

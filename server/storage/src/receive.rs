@@ -29,7 +29,9 @@ impl Receiver {
     /// Fills an empty store while no member runs here, so that no log waits for the device. Syncing this much takes
     /// little longer than syncing a quarter of it.
     pub fn alone(store: SledStore, may_shard: MayShard) -> Result<Self, StoreError> {
-        Self::syncing_after(4 * store.plan().flush_bytes(), store, may_shard)
+        let mut receiver = Self::syncing_after(4 * store.plan().flush_bytes(), store, may_shard)?;
+        receiver.files.hurry();
+        Ok(receiver)
     }
 
     fn syncing_after(

@@ -61,6 +61,13 @@ impl Running {
         Ok(lines)
     }
 
+    /// Whether the process has not ended yet.
+    pub fn is_running(&mut self) -> anyhow::Result<bool> {
+        let is_running = self.child.try_wait()?.is_none();
+        self.watchdog.take_if(|_| !is_running);
+        Ok(is_running)
+    }
+
     /// Waits until the process has ended.
     pub fn wait(&mut self) -> anyhow::Result<ExitStatus> {
         let status = self.child.wait()?;

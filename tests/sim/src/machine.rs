@@ -11,6 +11,7 @@ mod recovery;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::ids::{Index, MemberId};
 use kvd_member::node::Node;
@@ -73,6 +74,9 @@ pub struct Machine {
     state: Arc<Mutex<MachineState>>,
 }
 
+/// Writes the backups of a member for as long as that runs.
+pub type Backups = fn(Arc<Node>) -> LocalBoxFuture<'static, ()>;
+
 struct MachineState {
     disk: SimDisk,
     stores: MemStores,
@@ -110,6 +114,7 @@ struct MachineState {
     /// Its host runs without its process.
     is_idle: bool,
     stopped: Option<Stop>,
+    backups: Option<Backups>,
     node: Weak<Node>,
     /// The running member's log.
     log: Option<RaftLog>,
@@ -215,6 +220,7 @@ impl Machine {
             wants_rebuild: false,
             is_idle: false,
             stopped: None,
+            backups: None,
             node: Weak::new(),
             log: None,
         };
@@ -254,6 +260,11 @@ impl Machine {
     /// Whether its host starts without the member. Such a host refuses connections; a crashed one is silent.
     pub fn set_idle(&self, is_idle: bool) {
         self.state().is_idle = is_idle;
+    }
+
+    /// Sets how it writes backups from its next start on.
+    pub fn write_backups(&self, backups: Option<Backups>) {
+        self.state().backups = backups;
     }
 
     /// Lets its process find that it was paused until this time. The caller holds its messages back meanwhile.

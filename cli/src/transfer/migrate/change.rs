@@ -1,31 +1,42 @@
-//! Revisions of the old cluster as transactions for the new one; pure.
+//! Revisions of the old cluster as requests for the new one; pure.
 //!
-//! One revision becomes one transaction with the same changes in the same order, so the new cluster gives it the same
-//! revision. Several transactions are in flight at a time, and a server may execute them in any order. So each has a
-//! [`Guard`], which fails if it arrives early, and comparisons that fail if it was executed already.
+//! kvd imports them as they are. For other servers, one revision becomes one transaction with the same changes in the same
+//! order, so it gets the same revision. Several transactions are in flight at a time, and a server may execute them in any
+//! order. So each has a [`Guard`], which fails if it arrives early, and comparisons that fail if it was executed already.
 
 use std::collections::BTreeSet;
 
-use bytes::{Bytes, BytesMut};
-use kvd_client::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
+use kvd_client::proto::etcdserverpb::{RangeRequest, TxnRequest};
+use kvd_client::proto::migration::change::Step;
 use kvd_client::proto::mvccpb::event::EventType;
 use kvd_client::proto::mvccpb::{Event, KeyValue};
 use kvd_client::{Compare, Op, Txn};
 use prost::Message as _;
 
-/// The smallest key. As the start and the end of a range, it stands for all keys.
-pub(super) const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
+use super::condense::{self, FIRST_KEY};
+
+/// Bytes and events up to which a change is sent event by event.
+const PLAIN_BYTES_MAX: usize = 256 << 10;
+const PLAIN_EVENTS_MAX: usize = 1024;
 
 /// Operations that one level of a transaction may have, together with the levels around it. etcd's default for
 /// --max-txn-ops.
-const OPS_MAX: usize = 128;
+pub(super) const OPS_MAX: usize = 128;
 
 /// All changes of one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Change {
     pub(super) revision: i64,
     /// In the order in which they were made.
-    events: Vec<Event>,
+    pub(super) events: Vec<Event>,
+}
+
+/// The way to make a change.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Plan {
+    Steps(Vec<Step>),
+    /// The end of this lease deletes exactly its keys.
+    LeaseEnd(i64),
 }
 
 /// How a transaction waits for its turn.
@@ -74,52 +85,31 @@ impl Change {
         self.puts().map(|kv| kv.lease).filter(|lease| *lease != 0).collect()
     }
 
-    /// The transaction that repeats this change.
-    pub(super) fn transaction(&self, guard: Guard) -> TxnRequest {
-        let ops = self.events.iter().filter_map(|event| {
-            let KeyValue { key, value, lease, .. } = event.kv.clone()?;
-            Some(match event.r#type() {
-                EventType::Put => Op::put_with_lease(key, value, lease),
-                EventType::Delete => Op::delete(key),
-            })
-        });
-        self.guarded(guard, ops)
+    /// One step for each event.
+    pub(super) fn steps(&self) -> Vec<Step> {
+        self.events.iter().filter_map(condense::step).collect()
     }
 
-    /// First key and end of the range, if this change may be the deletion of a range that is too large to delete key by
-    /// key. That is so if the range has exactly as many keys as this change.
-    pub(super) fn deleted_range(&self) -> Option<(Bytes, Bytes)> {
-        if self.events.len() < OPS_MAX || self.puts().next().is_some() {
-            return None;
-        }
+    /// Whether any server takes its [steps](Self::steps). Otherwise they must be [condensed](condense).
+    pub(super) fn is_plain(&self) -> bool {
         let keys = || self.events.iter().filter_map(|event| Some(&event.kv.as_ref()?.key));
-        let mut end = BytesMut::from(&keys().next_back()?[..]);
-        end.extend_from_slice(&[0]);
-        keys().is_sorted().then_some((keys().next()?.clone(), end.freeze()))
+        self.events.len() <= PLAIN_EVENTS_MAX
+            && self.bytes() <= PLAIN_BYTES_MAX
+            && (self.events.len() == 1 || BTreeSet::from_iter(keys()).len() == self.events.len())
     }
 
-    /// Like `transaction`, for a range that was found to have exactly the keys of this change.
-    pub(super) fn deletion(&self, guard: Guard, (key, range_end): (Bytes, Bytes)) -> TxnRequest {
-        let range = DeleteRangeRequest { key, range_end, ..Default::default() };
-        self.guarded(guard, [range.into()])
-    }
-
-    /// Number of changed keys.
-    pub(super) fn len(&self) -> usize {
-        self.events.len()
-    }
-
-    /// About the size of its transaction.
+    /// About the size of its steps.
     pub(super) fn bytes(&self) -> usize {
         self.events.iter().map(Event::encoded_len).sum()
     }
 
-    fn puts(&self) -> impl Iterator<Item = &KeyValue> {
+    pub(super) fn puts(&self) -> impl Iterator<Item = &KeyValue> {
         let puts = self.events.iter().filter(|event| event.r#type() == EventType::Put);
         puts.filter_map(|event| event.kv.as_ref())
     }
 
-    fn guarded(&self, guard: Guard, ops: impl IntoIterator<Item = Op>) -> TxnRequest {
+    /// The transaction that makes this change by these steps.
+    pub(super) fn transaction(&self, guard: Guard, steps: Vec<Step>) -> TxnRequest {
         let (mut txn, mut read) = (Txn::new(), None);
         match guard {
             Guard::Revision => {
@@ -129,7 +119,6 @@ impl Change {
             Guard::Trace(trace) => txn = txn.when(trace),
             Guard::First => {}
         }
-        let ops = nested(read.map(Op::from).into_iter().chain(ops).collect());
         if let Some(first) = self.events.first()
             && let Some(KeyValue { key, .. }) = &first.kv
         {
@@ -139,8 +128,29 @@ impl Change {
                 txn = txn.when(Compare::exists(key.clone()));
             }
         }
-        ops.into_iter().fold(txn, Txn::then).into()
+        operations(read, steps).into_iter().fold(txn, Txn::then).into()
     }
+}
+
+/// The smallest transaction with these steps. Nothing keeps it from being executed twice.
+pub(super) fn unguarded(steps: Vec<Step>) -> TxnRequest {
+    operations(None, steps).into_iter().fold(Txn::new(), Txn::then).into()
+}
+
+fn operations(read: Option<RangeRequest>, steps: Vec<Step>) -> Vec<Op> {
+    let mut put = BTreeSet::new();
+    let deletes_own_put = steps.iter().any(|step| match step {
+        Step::Put(it) => !put.insert(&it.key),
+        Step::Delete(it) => put.contains(&it.key),
+    });
+    let ops = steps.into_iter().map(|step| match step {
+        Step::Put(put) => Op::from(put),
+        Step::Delete(delete) => Op::from(delete),
+    });
+    // etcd accepts that only from two nested transactions.
+    let apart = |op| if deletes_own_put { Txn::new().then(op).into() } else { op };
+    let ops = read.map(Op::from).into_iter().chain(ops.map(apart));
+    nested(ops.collect(), OPS_MAX - usize::from(deletes_own_put))
 }
 
 /// A transaction that goes through the log like a change, and changes nothing.
@@ -149,13 +159,13 @@ pub(super) fn no_change() -> TxnRequest {
 }
 
 /// Packs operations into nested transactions, as deep as needed for the limit.
-fn nested(mut ops: Vec<Op>) -> Vec<Op> {
+fn nested(mut ops: Vec<Op>, ops_max: usize) -> Vec<Op> {
     let room = |depth: usize| {
-        u32::try_from(depth).map_or(usize::MAX, |levels| (OPS_MAX / depth).saturating_pow(levels))
+        u32::try_from(depth).map_or(usize::MAX, |levels| (ops_max / depth).saturating_pow(levels))
     };
     // Beyond this depth there is no more room; no request is that large.
-    let depth = (1..OPS_MAX / 2).find(|depth| room(*depth) >= ops.len()).unwrap_or(OPS_MAX / 2);
-    let width = OPS_MAX / depth;
+    let depth = (1..ops_max / 2).find(|depth| room(*depth) >= ops.len()).unwrap_or(ops_max / 2);
+    let width = ops_max / depth;
     while ops.len() > width {
         let parts = ops.chunks(width);
         ops = parts.map(|part| part.iter().cloned().fold(Txn::new(), Txn::then).into()).collect();
@@ -189,6 +199,10 @@ mod tests {
         changes.remove(0)
     }
 
+    fn transaction(change: &Change, guard: Guard) -> TxnRequest {
+        change.transaction(guard, change.steps())
+    }
+
     /// Depth and number of single operations, and the most operations on a way from the top to the bottom.
     fn shape(ops: &[RequestOp]) -> (usize, usize) {
         let inner = ops.iter().map(|op| match &op.request {
@@ -203,16 +217,17 @@ mod tests {
     fn events_become_revisions() {
         let events = vec![put("b", 5), delete("a", 5), put("a", 6)];
         let changes = Change::split(events);
-        let revisions: Vec<_> = changes.iter().map(|one| (one.revision, one.len())).collect();
+        let revisions: Vec<_> =
+            changes.iter().map(|one| (one.revision, one.events.len())).collect();
         assert_eq!(revisions, [(5, 2), (6, 1)]);
-        let ops = changes[0].transaction(Guard::Revision).success;
+        let ops = transaction(&changes[0], Guard::Revision).success;
         assert!(matches!(ops[1].request, Some(Request::RequestPut(_))), "the order counts");
         assert!(matches!(ops[2].request, Some(Request::RequestDeleteRange(_))));
     }
 
     #[test]
     fn only_the_guard_for_kvd_reads() {
-        let first = |guard| change([delete("a", 7)]).transaction(guard).success.remove(0).request;
+        let first = |guard| transaction(&change([delete("a", 7)]), guard).success.remove(0).request;
         let read = first(Guard::Revision);
         assert!(matches!(read, Some(Request::RequestRange(range)) if range.revision == 6));
         for guard in [Guard::First, Guard::Trace(Compare::absent("b"))] {
@@ -234,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_change_does_not_happen_twice() {
-        let conditions = |change: Change| change.transaction(Guard::Revision).compare.len();
+        let conditions = |change: Change| transaction(&change, Guard::Revision).compare.len();
         assert_eq!(conditions(change([put("a", 7)])), 1);
         assert_eq!(conditions(change([delete("a", 7)])), 2);
     }
@@ -243,22 +258,17 @@ mod tests {
     fn large_revisions_are_nested() {
         for count in [1, 127, 128, 4_095, 4_096, 70_000] {
             let events: Vec<_> = (0..count).map(|at| put(&format!("{at:06}"), 7)).collect();
-            let (found, longest) = shape(&change(events).transaction(Guard::Revision).success);
+            let (found, longest) = shape(&transaction(&change(events), Guard::Revision).success);
             assert_eq!(found, count + 1);
             assert!(longest <= OPS_MAX, "{count} keys need {longest} operations on one way");
         }
     }
 
     #[test]
-    fn only_many_deletes_in_order_can_be_a_range() {
-        let deletes = |keys: &mut dyn Iterator<Item = u32>| {
-            let events: Vec<_> = keys.map(|key| delete(&format!("{key:03}"), 7)).collect();
-            change(events).deleted_range()
-        };
-        let whole = (Bytes::from("000"), Bytes::from("199\0"));
-        assert_eq!(deletes(&mut (0..200)), Some(whole));
-        assert_eq!(deletes(&mut (0..200).rev()), None);
-        assert_eq!(deletes(&mut (0..100)), None);
+    fn large_changes_and_repeated_keys_are_not_plain() {
+        assert!(change([put("a", 7), delete("b", 7)]).is_plain());
+        assert!(!change([delete("a", 7), put("a", 7)]).is_plain());
+        assert!(!change([put(&"k".repeat(PLAIN_BYTES_MAX), 7)]).is_plain());
     }
 
     #[test]

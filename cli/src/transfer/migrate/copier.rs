@@ -9,19 +9,24 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use kvd_client::{Client, Update, Watch};
-use tokio::sync::{mpsc, watch};
+use kvd_client::{Update, Watch};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use super::change::{Change, Guard};
+use super::change::{Change, Plan};
 use super::checks::ANEW;
 use super::leases::Leases;
 use super::round::{self, Fate};
 use super::side::Side;
+use super::target::{self, Target};
 use crate::failure::Failure;
 
-/// Maximum number of changes that are read and not compared yet. Beyond it, no more are read.
-const QUEUE_MAX: usize = 4 * round::CHANGES_MAX;
+/// Maximum number and bytes of changes that are read and not compared yet. Beyond it, no more are read.
+const QUEUE_MAX: usize = 4 * round::IMPORTED_MAX;
+const QUEUE_BYTES_MAX: u32 = 64 << 20;
+
+/// A change, and its share of these bytes.
+type Counted<'a> = (Change, Option<SemaphorePermit<'a>>);
 
 /// After so long without a response, the new cluster is asked what it has before more is sent: if this process was
 /// suspended, it may have clients now.
@@ -58,32 +63,42 @@ impl<'a> Copier<'a> {
 
     /// Copies until the future is dropped.
     pub(super) async fn run(&self) -> Result<Infallible, Failure> {
+        let bytes = Semaphore::new(QUEUE_BYTES_MAX as usize);
         let (to_write, unwritten) = mpsc::channel(QUEUE_MAX);
         let (to_compare, uncompared) = mpsc::channel(QUEUE_MAX);
         tokio::select! {
-            result = self.read([to_write, to_compare]) => result,
+            result = self.read(&bytes, to_write, to_compare) => result,
             result = self.write(unwritten) => result,
             result = self.compare(uncompared) => result,
         }
     }
 
-    async fn read(&self, queues: [mpsc::Sender<Change>; 2]) -> Result<Infallible, Failure> {
+    async fn read<'b>(
+        &self,
+        bytes: &'b Semaphore,
+        to_write: mpsc::Sender<Change>,
+        to_compare: mpsc::Sender<Counted<'b>>,
+    ) -> Result<Infallible, Failure> {
         let mut watch = self.old.watch(self.copied() + 1).await?;
         loop {
             for change in self.changes(&mut watch, self.old).await? {
-                for queue in &queues {
-                    // The receivers live as long as this future.
-                    let _is_open = queue.send(change.clone()).await;
-                }
+                let share = u32::try_from(change.bytes()).unwrap_or(u32::MAX).min(QUEUE_BYTES_MAX);
+                let share = bytes.acquire_many(share).await.ok();
+                // The receivers live as long as this future.
+                let _is_open = to_write.send(change.clone()).await;
+                let _is_open = to_compare.send((change, share)).await;
             }
         }
     }
 
-    async fn compare(&self, mut expected: mpsc::Receiver<Change>) -> Result<Infallible, Failure> {
+    async fn compare(
+        &self,
+        mut expected: mpsc::Receiver<Counted<'_>>,
+    ) -> Result<Infallible, Failure> {
         let mut watch = self.new.watch(self.copied() + 1).await?;
         loop {
             for found in self.changes(&mut watch, self.new).await? {
-                if expected.recv().await.as_ref() != Some(&found) {
+                if expected.recv().await.is_none_or(|(change, _share)| change != found) {
                     return Err(differ(found.revision));
                 }
                 self.copied.send_replace(found.revision);
@@ -106,58 +121,61 @@ impl<'a> Copier<'a> {
     }
 
     async fn write(&self, mut queue: mpsc::Receiver<Change>) -> Result<Infallible, Failure> {
-        // With request ids, a member that was frozen cannot execute a request after it was given up.
-        let kvd = self.new.exactly_once().await?;
+        let target = Target::new(self.new).await?;
         let (mut waiting, mut window, mut reached) = (Vec::new(), round::WINDOW_MIN, self.copied());
         let mut answered = None;
         loop {
             let has_more = self.leases.revoke_ended(reached).await?;
             let patience = if waiting.is_empty() && !has_more { IDLE } else { Duration::ZERO };
-            let room = round::CHANGES_MAX - waiting.len();
+            let room = round::IMPORTED_MAX - waiting.len();
             if !queue.is_empty() || !patience.is_zero() {
                 let _may_be_idle = timeout(patience, queue.recv_many(&mut waiting, room)).await;
             }
             if waiting.is_empty() {
                 continue;
             }
-            self.leases.ensure(waiting.iter().flat_map(Change::leases).collect()).await?;
             if answered.is_none_or(|at: Instant| at.elapsed() > OUTDATED) {
                 reached = self.new.settled_revision().await?;
                 waiting.retain(|change| change.revision > reached);
             }
-            let changes = &waiting[..round::length(&waiting, window)];
+            let imports = self.new.imports().await?;
+            let most = if imports { round::IMPORTED_MAX } else { window };
+            let changes = &waiting[..round::length(&waiting, most, imports)];
+            let stale =
+                self.leases.ensure(changes.iter().flat_map(Change::leases).collect()).await?;
+            // An earlier change may delete the keys of the lease, so that it can be granted again.
+            let later = changes.iter().skip(1).position(|it| !it.leases().is_disjoint(&stale));
+            let changes = &changes[..later.map_or(changes.len(), |at| at + 1)];
             let (sent, before) = (changes.len(), waiting.len());
-            reached = self.round(kvd.as_ref(), changes, reached).await?;
+            if sent > 0 {
+                reached = self.round(&target, imports, changes, reached).await?;
+            }
             answered = Some(Instant::now());
             waiting.retain(|change| change.revision > reached);
             window = round::next_window(window, sent, before - waiting.len());
         }
     }
 
-    /// Sends changes, and returns the revision that the new cluster has afterwards. `kvd` is its client with request
-    /// ids, unless it is etcd.
+    /// Sends changes, and returns the revision that the new cluster has afterwards.
     async fn round(
         &self,
-        kvd: Option<&Client>,
+        target: &Target<'_>,
+        imports: bool,
         changes: &[Change],
         mut reached: i64,
     ) -> Result<i64, Failure> {
-        let mut requests = Vec::with_capacity(changes.len());
-        for (at, change) in changes.iter().enumerate() {
-            let guard =
-                if kvd.is_some() { Some(Guard::Revision) } else { Guard::after(&changes[..at]) };
-            let Some(guard) = guard else { break };
-            requests.push(match change.deleted_range() {
-                Some(range)
-                    if usize::try_from(self.new.count(range.clone()).await?)
-                        == Ok(change.len()) =>
-                {
-                    change.deletion(guard, range)
-                }
-                _ => change.transaction(guard),
-            });
+        let (_attaching, mut plans) = (self.leases.attaching().await, Vec::new());
+        for change in changes {
+            plans.push(target.plan(change).await?);
         }
-        let fates = round::send(kvd.unwrap_or(&self.new.client), requests).await;
+        let bytes = plans.iter().map(target::bytes).max().unwrap_or(0);
+        if let [Plan::LeaseEnd(id)] = plans[..] {
+            self.leases.forget(&[id].into());
+        }
+        let fates = match imports {
+            true => target.import(changes, plans).await,
+            false => target.transact(changes, plans).await?,
+        };
         // The first change overtakes nothing. If it is misplaced, it was made already, or cannot be.
         let is_stuck = matches!(fates.first(), Some(Fate::Misplaced));
         let mut is_unclear = is_stuck;
@@ -166,11 +184,19 @@ impl<'a> Copier<'a> {
                 Fate::Made(revision) if revision == change.revision => reached = revision,
                 Fate::Made(_) => return Err(differ(change.revision)),
                 Fate::Misplaced => {}
-                Fate::LacksLease => self.leases.forget(&change.leases()),
+                Fate::LacksLease => {
+                    self.leases.forget(&change.leases());
+                    // The lease that it ends is gone if that has happened before.
+                    is_unclear = true;
+                }
                 Fate::Unknown => is_unclear = true,
                 Fate::Refused(error) => {
+                    let remedy = round::remedy(&error, bytes);
                     let failure = self.new.failure(error);
-                    let text = format!("{}, for revision {}", failure.text, change.revision);
+                    let text = format!(
+                        "{}, for revision {}; {remedy}, and run this command again: it continues there",
+                        failure.text, change.revision
+                    );
                     return Err(Failure { text, ..failure });
                 }
             }

@@ -11,6 +11,7 @@ use super::leases::shortest;
 use super::round::{self, Fate};
 use super::side::Side;
 use super::v2::V2;
+use super::{limits, members};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Outcome;
@@ -38,6 +39,10 @@ pub(super) async fn run(
             checks::new_alarms(new).await,
             checks::rights(old, new).await,
         ]);
+        if new.offers_imports().await? == Some(false) {
+            results.push(limits::check(old, new).await.map(|advice| lines.extend(advice)));
+        }
+        results.push(members::compare(old, new).await.map(|uncompared| lines.extend(uncompared)));
         let history = checks::hashes(old, new).await;
         if let Ok(History::Uncompacted(_) | History::Postponed(_)) = history {
             lines.push(
@@ -87,8 +92,8 @@ async fn remarks(old: &Side) -> Result<Vec<String>, Failure> {
     }
     if let Some(seconds) = shortest(old).await? {
         lines.push(format!(
-            "The shortest lease has {seconds} s: start `follow` before the new members. If they are etcd, interrupt \
-             neither for a third of that time, or the migration may have to start again."
+            "The shortest lease has {seconds} s: if the new members are etcd, start `follow` before them, and \
+             interrupt neither for a third of that time, or the migration may have to start again."
         ));
     }
     Ok(lines)

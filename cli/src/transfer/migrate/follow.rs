@@ -8,7 +8,7 @@ use kvd_client::Error;
 use tokio::time::sleep;
 
 use super::copier::Copier;
-use super::leases::Leases;
+use super::leases::{Leases, Phase};
 use super::side::Side;
 use super::state::{CLOSED, Doors, MOVED, Mark};
 use super::v2::V2;
@@ -107,7 +107,7 @@ async fn copy(old: &Side, new: &Side, leases: &Leases<'_>, copied: i64) -> Resul
         tokio::select! {
             result = copier.run() => result,
             result = leases.follow_grants() => result,
-            result = leases.follow_renewals() => result,
+            result = leases.follow_renewals(Phase::Copying) => result,
         }
     };
     let closed = async {
@@ -186,11 +186,11 @@ async fn accompany(old: &Side, new: &Side, leases: &Leases<'_>) -> Result<End, F
     );
     let renewals = async {
         if hold::age(new).await?.is_some() {
-            within(leases.protect(), leases.settle_times()).await?;
+            Box::pin(within(leases.protect(), leases.settle_times())).await?;
             hold::release(new).await?;
         }
         // The operator may lock clients out of the old cluster, and this command with them.
-        let Err(failure) = leases.follow_renewals().await;
+        let Err(failure) = leases.follow_renewals(Phase::Moved).await;
         note(&format!("renewals of leases are no longer copied: {}", failure.text));
         std::future::pending().await
     };

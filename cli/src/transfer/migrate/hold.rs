@@ -1,4 +1,4 @@
-//! The hold: a lease without keys that `follow` keeps in the new cluster until it hands over.
+//! The hold: a lease without keys that `save` adds to its file, and `follow` keeps in the new cluster until it hands over.
 //!
 //! While kvd has this lease, it lets no other lease expire, even if `follow` stalls or is restarted. On any server, its
 //! renewals tell `switch` that `follow` runs.
@@ -13,9 +13,9 @@ use super::side::Side;
 use crate::failure::Failure;
 
 /// The lease's id, which kvd's members know.
-pub(super) const ID: i64 = i64::from_be_bytes(*b"migrate!");
+pub(super) const ID: i64 = kvd_core::command::HOLD.0;
 /// Its time to live. It is limited, so that leases expire again in a cluster whose migration was abandoned.
-const SECONDS: i64 = 60 * 60;
+pub(super) const SECONDS: i64 = 60 * 60;
 /// Interval between two renewals.
 const RENEWAL: Duration = Duration::from_millis(200);
 

@@ -1,8 +1,9 @@
-//! Gives the new cluster the old one's leases, and keeps them alive there until the old cluster has ended them.
+//! Gives the new cluster the old one's leases with their times, and keeps them alive there until the old cluster has ended
+//! them.
 //!
 //! A lease that ends too early in the new cluster would delete keys in a revision that the old one does not have. kvd
-//! prevents that while it has the [hold]. For other servers, a lease is renewed whenever little time is left,
-//! by a loop that never waits for the old cluster.
+//! prevents that while it has the [hold], and imports any times. Other servers can only grant and renew. So there a lease
+//! is renewed whenever little time is left, by a loop that never waits for the old cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -10,12 +11,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use kvd_client::proto::migration::{self, ImportRequest};
 use kvd_client::{Error, EtcdError};
+use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::time::{Instant, sleep};
 
 use super::hold;
+use super::round::Fate;
 use super::side::{Side, TOGETHER, revision_of};
 use crate::failure::Failure;
+use crate::transfer::patience::RETRY;
 
 /// Minimum interval between two passes over all leases of the old cluster.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -25,6 +30,8 @@ const POLL: Duration = Duration::from_millis(200);
 const SPARE: Duration = Duration::from_secs(20);
 /// Servers round the remaining time down to seconds.
 const ROUNDED: Duration = Duration::from_secs(1);
+/// Time that an imported lease gets in addition: both clusters round its time down.
+const ADDED: Duration = Duration::from_secs(2);
 /// The time of a lease whose grant is copied after the old cluster has ended it, until its keys are deleted.
 const ENDED_SECONDS: i64 = 60;
 /// Maximum time to live that is counted; etcd accepts up to 9,000,000,000 s.
@@ -38,6 +45,19 @@ pub(super) struct Leases<'a> {
     known: Mutex<BTreeMap<i64, Lease>>,
     /// Leases that the old cluster has ended, each after a revision at which that was so.
     ended: Mutex<VecDeque<(i64, i64)>>,
+    /// Shared by the revokes of leases without keys. See [`Leases::attaching`].
+    unused: RwLock<()>,
+}
+
+/// How far the migration is, and so which leases may change in the new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The new cluster has no clients.
+    Copying,
+    /// It has taken over, but does not end leases yet. It may have clients, so no lease gets less time.
+    Settling,
+    /// Only the renewals of clients that have not moved are repeated.
+    Moved,
 }
 
 /// A lease in one of the clusters.
@@ -61,16 +81,32 @@ impl Lease {
         self.end < now + SPARE.min(self.granted * 2 / 3)
     }
 
-    /// Whether a client has renewed the lease in the old cluster since it was renewed in the new one.
-    fn is_behind(&self, old: &Self, margin: Duration) -> bool {
-        old.end + margin > self.end
+    /// Whether this lease of the new cluster must get the times that it has in the old one.
+    fn needs(&self, old: &Self, phase: Phase, imports: bool, now: Instant) -> bool {
+        let margin = if phase == Phase::Settling { ROUNDED } else { Duration::ZERO };
+        // A closed cluster keeps expired leases.
+        let is_renewed = old.end + margin > self.end.max(now);
+        let is_granted_again = self.granted != old.granted;
+        match phase {
+            Phase::Copying => {
+                is_renewed || is_granted_again || (imports && self.end > old.end + 2 * ADDED)
+            }
+            Phase::Settling => is_renewed || is_granted_again,
+            Phase::Moved => is_renewed,
+        }
     }
 }
 
 impl<'a> Leases<'a> {
     /// Knows no lease before [`Self::load`].
     pub(super) fn new(old: &'a Side, new: &'a Side) -> Self {
-        Self { old, new, known: Mutex::default(), ended: Mutex::default() }
+        Self {
+            old,
+            new,
+            known: Mutex::default(),
+            ended: Mutex::default(),
+            unused: RwLock::default(),
+        }
     }
 
     /// Reads the leases that the new cluster has.
@@ -86,7 +122,9 @@ impl<'a> Leases<'a> {
     pub(super) async fn protect(&self) -> Result<Infallible, Failure> {
         let renew_short = async {
             loop {
-                self.renew(&self.short()).await?;
+                if !self.new.imports().await? {
+                    self.renew(&self.short()).await?;
+                }
                 sleep(POLL).await;
             }
         };
@@ -110,13 +148,13 @@ impl<'a> Leases<'a> {
     }
 
     /// Repeats the old cluster's renewals, until the future is dropped.
-    pub(super) async fn follow_renewals(&self) -> Result<Infallible, Failure> {
-        repeat(|| self.copy_renewals(Duration::ZERO)).await
+    pub(super) async fn follow_renewals(&self, phase: Phase) -> Result<Infallible, Failure> {
+        repeat(|| self.copy_times(phase)).await
     }
 
-    /// Leaves no lease with less time than in the old cluster.
+    /// Leaves no lease with less time than in the old cluster, or with another time to live.
     pub(super) async fn settle_times(&self) -> Result<(), Failure> {
-        self.copy_renewals(ROUNDED).await
+        self.copy_times(Phase::Settling).await
     }
 
     /// Leaves the new cluster with the old one's leases. Call it once the old cluster is closed, and all is copied.
@@ -130,12 +168,33 @@ impl<'a> Leases<'a> {
             let ended = ids.iter().filter(|id| !alive.contains_key(id));
             try_join_all(ended.map(|id| self.revoke(*id))).await?;
         }
-        self.grant_missing(ours, None).await
+        self.grant_missing(ours).await
     }
 
-    /// Grants those of these leases that the new cluster does not have, even if the old one has ended them.
-    pub(super) async fn ensure(&self, ids: BTreeSet<i64>) -> Result<(), Failure> {
-        self.grant_missing(ids, Some(ENDED_SECONDS)).await
+    /// Prepares leases for keys that the old cluster has attached before this call. It grants them even if they have ended
+    /// there, and asks for each again, because its id may have been granted anew. Returns those that keep another time to
+    /// live, because they have keys and the new cluster takes no imports.
+    pub(super) async fn ensure(&self, ids: BTreeSet<i64>) -> Result<BTreeSet<i64>, Failure> {
+        let mut stale = BTreeSet::new();
+        for ids in Vec::from_iter(ids).chunks(TOGETHER) {
+            let mut found = ask(self.old, ids).await?;
+            let granted = |id: &i64| self.known().get(id).map(|lease| lease.granted);
+            let ended = Lease::new(ENDED_SECONDS, ENDED_SECONDS, Instant::now());
+            for id in ids.iter().filter(|id| granted(id).is_none()) {
+                found.entry(*id).or_insert(ended);
+            }
+            found.retain(|id, old| granted(id) != Some(old.granted));
+            self.set(&found).await?;
+            let differs =
+                |(id, old): &(i64, Lease)| granted(id).is_some_and(|it| it != old.granted);
+            stale.extend(found.into_iter().filter(differs).map(|(id, _)| id));
+        }
+        Ok(stale)
+    }
+
+    /// Hold it while changes are in flight, so that they attach no key to a lease that is being revoked as unused.
+    pub(super) async fn attaching(&self) -> RwLockWriteGuard<'_, ()> {
+        self.unused.write().await
     }
 
     /// Call it if the new cluster does not have one of these leases.
@@ -144,7 +203,6 @@ impl<'a> Leases<'a> {
     }
 
     /// Revokes some of the leases that the old cluster has ended up to this revision, and returns whether more are left.
-    /// No change may be in flight meanwhile, because it could attach a key to one of them.
     pub(super) async fn revoke_ended(&self, copied: i64) -> Result<bool, Failure> {
         let due = std::iter::from_fn(|| {
             let mut ended = lock(&self.ended);
@@ -163,7 +221,7 @@ impl<'a> Leases<'a> {
             let missing = known.iter().filter(|(id, lease)| !lease.is_ended && !ids.contains(id));
             missing.map(|(id, _)| *id).collect()
         };
-        self.grant_missing(ids, None).await?;
+        self.grant_missing(ids).await?;
         // The member that listed the leases may be behind; the leader decides.
         for ids in missing.chunks(TOGETHER) {
             let alive = ask(self.old, ids).await?;
@@ -175,49 +233,98 @@ impl<'a> Leases<'a> {
         Ok(())
     }
 
-    async fn copy_renewals(&self, margin: Duration) -> Result<(), Failure> {
+    async fn copy_times(&self, phase: Phase) -> Result<(), Failure> {
         let ids: Vec<i64> = self.known().keys().copied().collect();
+        let imports = phase != Phase::Moved && self.new.imports().await?;
+        let needs = |id: &i64, old: &mut Lease| {
+            self.known().get(id).is_some_and(|new| new.needs(old, phase, imports, Instant::now()))
+        };
         for ids in ids.chunks(TOGETHER) {
             let mut found = ask(self.old, ids).await?;
-            // A closed cluster keeps expired leases.
-            let now = Instant::now();
-            found.retain(|id, old| {
-                old.end + margin > now
-                    && self.known().get(id).is_some_and(|lease| lease.is_behind(old, margin))
-            });
-            self.renew(&Vec::from_iter(found.into_keys())).await?;
+            found.retain(needs);
+            let ids = Vec::from_iter(found.keys().copied());
+            if phase == Phase::Settling {
+                // A client that has moved may have renewed or revoked them.
+                let present = ask(self.new, &ids).await?;
+                self.forget(&found.keys().copied().collect());
+                self.known().extend(present);
+                found.retain(needs);
+            }
+            match phase {
+                Phase::Copying | Phase::Settling => self.set(&found).await?,
+                Phase::Moved => self.renew(&ids).await?,
+            }
         }
         Ok(())
     }
 
-    /// A lease that the old cluster does not have gets `ended_seconds`, or is left out.
-    async fn grant_missing(
-        &self,
-        mut ids: BTreeSet<i64>,
-        ended_seconds: Option<i64>,
-    ) -> Result<(), Failure> {
+    /// Grants those of these leases that only the old cluster has.
+    async fn grant_missing(&self, mut ids: BTreeSet<i64>) -> Result<(), Failure> {
         ids.retain(|id| !self.known().contains_key(id));
         for ids in Vec::from_iter(ids).chunks(TOGETHER) {
-            let found = ask(self.old, ids).await?;
-            let grants = ids.iter().filter_map(|id| {
-                let ttl = found.get(id).map(|lease| seconds(lease.granted)).or(ended_seconds)?;
-                Some(self.grant(*id, ttl))
-            });
-            try_join_all(grants).await?;
+            self.set(&ask(self.old, ids).await?).await?;
         }
         Ok(())
+    }
+
+    /// Gives leases these times in the new cluster, as exactly as it allows.
+    async fn set(&self, leases: &BTreeMap<i64, Lease>) -> Result<(), Failure> {
+        while !leases.is_empty() && self.new.imports().await? {
+            if self.import(leases).await? {
+                return Ok(());
+            }
+            sleep(RETRY).await;
+        }
+        let set = async |(&id, old): (&i64, &Lease)| {
+            let granted = || self.known().get(&id).map(|lease| lease.granted);
+            if granted().is_some_and(|granted| granted != old.granted) {
+                self.revoke(id).await?;
+            }
+            match granted() {
+                Some(_) => self.renew(&[id]).await,
+                None => self.grant(id, seconds(old.granted)).await,
+            }
+        };
+        try_join_all(leases.iter().map(set)).await.map(drop)
+    }
+
+    /// Returns false if another attempt may help.
+    async fn import(&self, leases: &BTreeMap<i64, Lease>) -> Result<bool, Failure> {
+        let now = Instant::now();
+        let times = |(id, lease): (&i64, &Lease)| {
+            // Rounded up.
+            let left = lease.end.saturating_duration_since(now) + ADDED + ROUNDED;
+            let left = (left - Duration::from_nanos(1)).min(lease.granted);
+            migration::Lease {
+                id: *id,
+                granted_seconds: seconds(lease.granted),
+                left_seconds: seconds(left),
+            }
+        };
+        let leases = Vec::from_iter(leases.iter().map(times));
+        let request = ImportRequest { leases: leases.clone(), revisions: Vec::new() };
+        match Fate::of(self.new.import(request).await.map(|reply| reply.header)) {
+            Fate::Made(_) => {}
+            Fate::Refused(error) => return Err(self.new.failure(error)),
+            Fate::Misplaced | Fate::LacksLease | Fate::Unknown => return Ok(false),
+        }
+        let now = Instant::now();
+        let made =
+            leases.iter().map(|it| (it.id, Lease::new(it.granted_seconds, it.left_seconds, now)));
+        self.known().extend(made);
+        Ok(true)
     }
 
     async fn grant(&self, id: i64, ttl: i64) -> Result<(), Failure> {
         let asked = Instant::now();
         let lease =
             match self.new.ask(|client| async move { client.lease_grant(ttl, id).await }).await {
-                Ok(granted) => Lease::new(granted.ttl, granted.ttl, asked),
-                // This is a repetition. The time left is unknown, so the lease is renewed soon.
-                Err(Error::Etcd(EtcdError::LeaseExist)) => Lease::new(ttl, 0, asked),
+                // The new cluster may have raised a short time to its minimum, and would do so again.
+                Ok(granted) => Some(Lease::new(ttl, granted.ttl, asked)),
+                Err(Error::Etcd(EtcdError::LeaseExist)) => ask(self.new, &[id]).await?.remove(&id),
                 Err(error) => return Err(self.new.failure(error)),
             };
-        self.known().insert(id, lease);
+        self.known().extend(lease.map(|lease| (id, lease)));
         Ok(())
     }
 
@@ -243,6 +350,7 @@ impl<'a> Leases<'a> {
 
     /// Revokes a lease unless it has keys. Then their deletion is not copied yet, or the lease's id was used again.
     async fn revoke(&self, id: i64) -> Result<(), Failure> {
+        let _unused = self.unused.read().await;
         let revoked = self.new.ask(|client| async move {
             let is_unused = client.lease_time_to_live(id, true).await?.keys.is_empty();
             if is_unused {
@@ -339,9 +447,16 @@ mod tests {
         let lease = |left| Lease::new(60, left, now);
         assert!(!lease(21).is_short(now) && lease(19).is_short(now));
         assert!(Lease::new(6, 3, now).is_short(now) && !Lease::new(6, 5, now).is_short(now));
-        assert!(lease(40).is_behind(&lease(59), Duration::ZERO));
-        assert!(!lease(40).is_behind(&lease(40), Duration::ZERO));
-        assert!(lease(40).is_behind(&lease(40), ROUNDED), "40 s may be almost 41 s");
-        assert!(!lease(40).is_behind(&lease(30), ROUNDED));
+        let needs = |new, old, phase, imports| lease(new).needs(&old, phase, imports, now);
+        assert!(needs(40, lease(59), Phase::Moved, false));
+        assert!(!needs(40, lease(40), Phase::Copying, true));
+        assert!(needs(40, lease(40), Phase::Settling, false), "40 s may be almost 41 s");
+        assert!(
+            needs(40, lease(30), Phase::Copying, true)
+                && !needs(40, lease(30), Phase::Copying, false)
+        );
+        assert!(!needs(40, lease(30), Phase::Settling, true), "a client may have renewed it");
+        let again = Lease::new(25, 20, now);
+        assert!(needs(40, again, Phase::Settling, false) && !needs(40, again, Phase::Moved, false));
     }
 }

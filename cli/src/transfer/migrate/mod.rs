@@ -15,17 +15,21 @@
 
 mod change;
 mod checks;
+mod condense;
 mod copier;
 mod dry_run;
 mod follow;
 mod hold;
 mod leases;
+mod limits;
+mod members;
 mod round;
 mod save;
 mod side;
 mod state;
 mod storage;
 mod switch;
+mod target;
 mod v2;
 
 use std::path::PathBuf;
@@ -70,7 +74,7 @@ enum MigrateCommand {
     /// Save a snapshot of the old cluster, with the remaining time of its leases
     ///
     /// Restore it for each member of the new cluster with `kvctl snapshot restore --bump-revision=0`, or for etcd with
-    /// `etcdutl snapshot restore`.
+    /// `etcdutl snapshot restore`. In kvd, no lease of this file expires before `switch`, or for an hour without `follow`.
     Save {
         /// File to write; an incomplete file is never left behind
         #[arg(value_name = "FILE")]
@@ -78,8 +82,8 @@ enum MigrateCommand {
     },
     /// Copy every change of the old cluster to the new one, until the old one is stopped
     ///
-    /// The global options are for the old cluster. The new one must be restored from the file of `migrate save`. Start
-    /// this command before the new members, and run it only once.
+    /// The global options are for the old cluster. The new one must be restored from the file of `migrate save`. Run
+    /// this command only once, and before the new members unless they are kvd.
     Follow {
         #[command(flatten)]
         to: Target,

@@ -1,11 +1,14 @@
-//! `migrate save`: a snapshot that also says how much time leases have left.
+//! `migrate save`: a snapshot that also says how much time leases have left, and has the [hold].
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::leases;
+use kvd_core::command::{HOLD, LeaseGrant};
+
 use super::side::Side;
+use super::{hold, leases};
 use crate::failure::Failure;
 use crate::output::Outcome;
 use crate::output::progress::Progress;
@@ -13,29 +16,29 @@ use crate::transfer::snapshot::{PartFile, save};
 
 pub(super) async fn run(old: &Side, path: &Path) -> Result<Outcome, Failure> {
     let endpoint = old.endpoint().await?;
-    if old.exactly_once().await?.is_some() {
-        // kvd notes in its snapshots how much time leases have left.
-        save(old.called, &old.client, &endpoint, path).await?;
-    } else {
-        let mut plain = OsString::from(path);
-        plain.push(".plain");
-        let plain = PathBuf::from(plain);
-        save(old.called, &old.client, &endpoint, &plain).await?;
-        let noted = note(old, &plain, path).await;
-        let removed = fs::remove_file(&plain);
-        noted?;
-        removed.map_err(|error| Failure::error(format!("{}: {error}", plain.display())))?;
-    }
+    let mut plain = OsString::from(path);
+    plain.push(".plain");
+    let plain = PathBuf::from(plain);
+    save(old.called, &old.client, &endpoint, &plain).await?;
+    let noted = note(old, &plain, path).await;
+    let removed = fs::remove_file(&plain);
+    noted?;
+    removed.map_err(|error| Failure::error(format!("{}: {error}", plain.display())))?;
     Ok(Outcome::printed(format!("Snapshot saved at {}\n", path.display())))
 }
 
 async fn note(old: &Side, plain: &Path, path: &Path) -> Result<(), Failure> {
     let _progress = Progress::new(old.called, "adding the time that leases have left");
-    // Asked after the snapshot: no lease gets less time than it has.
-    let left = leases::left(old).await?;
+    let left = match old.exactly_once().await? {
+        // kvd notes it in its snapshots.
+        Some(_) => BTreeMap::new(),
+        // Asked after the snapshot: no lease gets less time than it has.
+        None => leases::left(old).await?,
+    };
+    let hold = LeaseGrant { id: HOLD, ttl_seconds: hold::SECONDS };
     let failed = |error: std::io::Error| Failure::error(format!("{}: {error}", path.display()));
     let mut file = PartFile::create(path).map_err(failed)?;
-    kvd_etcd_files::note_lease_times(plain, &mut file, &left)
+    kvd_etcd_files::note_lease_times(plain, &mut file, &left, hold)
         .map_err(|error| Failure::error(format!("{error:#}")))?;
     file.finish().map_err(failed)
 }

@@ -1,23 +1,24 @@
 //! One of the two clusters: the requests that a migration needs, and errors that name the cluster.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use kvd_client::proto::etcdserverpb::alarm_request::AlarmAction;
 use kvd_client::proto::etcdserverpb::{
     AlarmRequest, AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest,
-    AuthUserListRequest, CompactionRequest, HashKvResponse, RangeRequest, ResponseHeader,
-    StatusResponse, WatchCreateRequest,
+    AuthUserListRequest, CompactionRequest, HashKvResponse, RangeRequest, RangeResponse,
+    ResponseHeader, StatusResponse, WatchCreateRequest,
 };
+use kvd_client::proto::migration::{ImportReply, ImportRequest};
 use kvd_client::{Client, Code, Error, EtcdError, Options, Update, Watch};
 use tokio::time::sleep;
 
-use super::change::{FIRST_KEY, no_change};
+use super::change::no_change;
+use super::condense::FIRST_KEY;
 use super::state::{CLOSED, Doors, MOVED, Mark, NO_WRITES, Rights};
 use crate::compat::name::Name;
 use crate::failure::Failure;
@@ -29,7 +30,7 @@ const START: Duration = Duration::from_secs(1);
 /// Time limit for the first request to a cluster that should be running.
 pub(super) const REACH: Duration = Duration::from_secs(15);
 /// Time limit for the status of one member, which may be down.
-const STATUS: Duration = Duration::from_secs(2);
+pub(super) const STATUS: Duration = Duration::from_secs(2);
 /// Time limit for one request. A hash over millions of keys takes seconds.
 const REQUEST: Duration = Duration::from_secs(30);
 /// Interval between two checks whether a switch has begun.
@@ -44,11 +45,13 @@ pub(super) struct Side {
     /// The name of the program, for lines of progress.
     pub(super) called: Name,
     /// `old` or `new`.
-    name: &'static str,
+    pub(super) name: &'static str,
     /// Whether requests wait for the cluster without a time limit.
     waits_forever: bool,
     /// Whether the operator was told that the cluster does not answer.
-    is_silent: Arc<AtomicBool>,
+    is_silent: Rc<Cell<bool>>,
+    /// Whether the cluster takes imports, as far as that is known.
+    imports: Rc<Cell<Option<bool>>>,
 }
 
 impl Side {
@@ -59,7 +62,8 @@ impl Side {
     ) -> Result<Self, Failure> {
         options.request_timeout = REQUEST;
         let client = Client::lazy(options)?;
-        Ok(Self { client, called, name, waits_forever: false, is_silent: Arc::default() })
+        let (is_silent, imports) = Default::default();
+        Ok(Self { client, called, name, waits_forever: false, is_silent, imports })
     }
 
     /// This cluster, with requests that outlast any outage.
@@ -89,14 +93,14 @@ impl Side {
                 Err(error @ (Error::Unavailable { .. } | Error::Unknown { .. }))
                     if self.waits_forever =>
                 {
-                    if !self.is_silent.swap(true, Ordering::Relaxed) {
+                    if !self.is_silent.replace(true) {
                         note(&format!("waiting for the {} cluster: {error}", self.name));
                     }
                     sleep(RETRY).await;
                 }
                 Err(error) if patience.allows_after(&error).await => {}
                 answer => {
-                    self.is_silent.store(false, Ordering::Relaxed);
+                    self.is_silent.set(false);
                     return answer;
                 }
             }
@@ -165,10 +169,38 @@ impl Side {
         Err(self.failure(last))
     }
 
-    /// Number of keys in a range.
-    pub(super) async fn count(&self, (key, range_end): (Bytes, Bytes)) -> Result<i64, Failure> {
-        let request = &RangeRequest { key, range_end, count_only: true, ..Default::default() };
-        Ok(self.call(|client| async move { client.range(request.clone()).await }).await?.count)
+    /// Reads keys.
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        let request = &request;
+        self.call(|client| async move { client.range(request.clone()).await }).await
+    }
+
+    /// Whether the cluster takes imports now.
+    pub(super) async fn imports(&self) -> Result<bool, Failure> {
+        if self.imports.get().is_none() {
+            self.imports.set(self.offers_imports().await?);
+        }
+        Ok(self.imports.get() == Some(true))
+    }
+
+    /// `None` if the member knows imports, but the cluster does not take them now.
+    pub(super) async fn offers_imports(&self) -> Result<Option<bool>, Failure> {
+        match self.ask(|client| async move { client.import(ImportRequest::default()).await }).await
+        {
+            Err(Error::Refused { code: Code::FailedPrecondition, .. }) => Ok(None),
+            answer => Ok(Some(implemented(answer).map_err(|error| self.failure(error))?.is_some())),
+        }
+    }
+
+    /// Sends an import once. If the cluster takes none any more, as after a restart, it counts as unavailable.
+    pub(super) async fn import(&self, request: ImportRequest) -> Result<ImportReply, Error> {
+        match self.client.import(request).await {
+            Err(Error::Refused { code: Code::FailedPrecondition | Code::Unimplemented, text }) => {
+                self.imports.set(None);
+                Err(Error::Unavailable { last: text })
+            }
+            answer => answer,
+        }
     }
 
     /// Watches all keys.
@@ -341,7 +373,12 @@ fn implemented<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-async fn hash(client: &Client, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
+/// The hash of the history up to a revision, from one member.
+pub(super) async fn hash(
+    client: &Client,
+    endpoint: &str,
+    revision: i64,
+) -> Result<HashKvResponse, Error> {
     // At the revision of its last compaction, etcd refuses, or gives the hash from before that compaction. If that is its
     // newest revision, the number zero avoids both.
     if revision_of(client.status(endpoint).await?.header.as_ref()) == revision {

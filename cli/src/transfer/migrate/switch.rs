@@ -5,11 +5,11 @@ use std::time::Duration;
 use kvd_client::{Code, Error};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::change::FIRST_KEY;
+use super::condense::FIRST_KEY;
 use super::side::{REACH, Side};
 use super::state::{Doors, NO_WRITES};
 use super::v2::V2;
-use super::{checks, hold, leases};
+use super::{checks, hold, leases, members};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Outcome;
@@ -36,12 +36,14 @@ pub(super) async fn run(
     tokio::try_join!(old.reach(), new.reach())?;
     let is_open = old.doors().await?.0 == Doors::Open;
     let v2 = V2::of(global, old).await;
+    let mut uncompared = Vec::new();
     if is_open {
         checks::distinct(old, new).await?;
         checks::old_alarms(old).await?;
         checks::new_alarms(new).await?;
         checks::rights(old, new).await?;
         note("comparing the history of both clusters");
+        uncompared = members::compare(old, new).await?;
         while !checks::history(old, new).await?.1 {
             wait_until_ready(old, new).await?;
         }
@@ -70,6 +72,7 @@ pub(super) async fn run(
          To go back to the old cluster without the writes from now on: kvctl migrate undo\n",
         second_step(old).await
     );
+    printed.extend(uncompared.into_iter().map(|line| line + "\n"));
     if let V2::Keys(_) = v2 {
         printed.extend(v2.line().map(|line| line + "\n"));
     }

@@ -14,15 +14,13 @@ use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
-use kvd_core::ids::{Index, Revision};
+use kvd_core::ids::{ClusterId, Index, Revision};
 
 use super::name::{SNAPSHOT, parse_time};
-use super::{Damaged, History, Moment, PRECISION, Recorded, Roster, Route, Span, owner, shown};
+use super::{
+    Damaged, History, JUMP, Moment, PRECISION, Recorded, Roster, Route, Span, owner, shown,
+};
 use crate::store::Object;
-
-/// A restore skips 1,000,000,000 indexes, and by default as many revisions. A cluster does not use half as many between
-/// two chains.
-const JUMP: u64 = 500_000_000;
 
 /// A snapshot, and the entries that followed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,6 +182,10 @@ fn route_through(chains: &[Chain], until: Moment, least_revision: i64) -> Option
 impl Recorded for Line {
     fn id(&self) -> String {
         self.chains.first().map(|chain| chain.directory.clone()).unwrap_or_default()
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        None
     }
 
     fn spans(&self) -> Vec<Span> {

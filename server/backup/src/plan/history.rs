@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
-use kvd_core::ids::{Index, Revision};
+use kvd_core::ids::{ClusterId, Index, Revision};
 use kvd_core::mutants::{Mutant, active};
 
 use super::{Damaged, HistoryDirectory, Moment, Name, Point, Recorded, Roster, Route};
@@ -126,9 +126,10 @@ impl History {
         (end.at.index >= self.last()?.at.index).then_some(checked.at.index)
     }
 
-    /// The number of gaps that begin before this index.
-    pub(crate) fn gaps_before(&self, index: Index) -> usize {
-        self.walks().filter(|(_, _, end, goal)| end.at.index < goal.at.index.min(index)).count()
+    /// The points before and after each gap that begins before this index.
+    pub(crate) fn gaps_before(&self, index: Index) -> Vec<(Point, Point)> {
+        let ends = self.walks().map(|(_, _, end, goal)| (end, goal));
+        ends.filter(|(end, goal)| end.at.index < goal.at.index.min(index)).collect()
     }
 
     /// Follows the journal from a point until the goal or a gap. Returns the parts, and the last point.
@@ -186,6 +187,10 @@ impl History {
 impl Recorded for History {
     fn id(&self) -> String {
         format!("{:08x}", self.directory.history)
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(self.directory.cluster)
     }
 
     fn spans(&self) -> Vec<Span> {

@@ -7,6 +7,7 @@ mod history;
 mod name;
 pub(crate) mod owner;
 pub(crate) mod retention;
+mod rival;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,13 @@ use crate::store::Object;
 
 /// The most by which the date of an entry may be late. If a date is less certain, a restore to that time is refused.
 pub(crate) const PRECISION: Duration = Duration::from_secs(3);
+
+/// Interval between two parts of a journal, and so the most that the loss of the cluster costs while the store works.
+pub(crate) const PART_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A restore skips 1,000,000,000 indexes, and by default as many revisions. A cluster does not use half as many between
+/// two snapshots.
+const JUMP: u64 = 500_000_000;
 
 /// Ranges that an error names for one history. `snapshot list` shows all.
 const RANGES_SHOWN: usize = 5;
@@ -100,6 +108,8 @@ pub(crate) type Damaged = BTreeSet<String>;
 /// A line of history, in any format.
 pub(crate) trait Recorded {
     fn id(&self) -> String;
+    /// The cluster that wrote it. Format 1 does not say.
+    fn cluster(&self) -> Option<ClusterId>;
     fn spans(&self) -> Vec<Span>;
     /// The revisions and times from its beginning to its end, including gaps.
     fn extent(&self) -> Option<(RangeInclusive<i64>, RangeInclusive<SystemTime>)>;
@@ -145,8 +155,8 @@ impl Catalog {
         Ok(vec![found.with_context(|| format!("there is no history {id:?}{}", describe(&all)))?])
     }
 
-    /// The only history that can be meant. A history with a gap at that moment counts, because another one would
-    /// silently give other data.
+    /// The only history that can be meant. A history with a gap at that moment counts, and so does one that may not have
+    /// stored it yet, because another one would silently give other data.
     pub(crate) fn choose(&self, moment: Moment, id: Option<&str>) -> anyhow::Result<&dyn Recorded> {
         let all = self.all(id)?;
         ensure!(!all.is_empty(), "there are no backups here");
@@ -168,6 +178,21 @@ impl Catalog {
             if self.histories.iter().filter(is_meant).any(|history| line.leads_to(history)) {
                 meant.retain(|history| history.id() != line.id());
             }
+        }
+        if let [only] = meant[..] {
+            let is_upgrade = |(line, history): (&Line, &History), other: &dyn Recorded| {
+                let ids = [line.id(), history.id()];
+                ids.contains(&only.id()) && ids.contains(&other.id()) && line.leads_to(history)
+            };
+            let pairs = self
+                .earlier
+                .iter()
+                .flat_map(|line| self.histories.iter().map(move |it| (line, it)));
+            meant.extend(all.iter().copied().filter(|other| {
+                other.id() != only.id()
+                    && !pairs.clone().any(|pair| is_upgrade(pair, *other))
+                    && rival::may_be_meant(*other, only, moment)
+            }));
         }
         match meant[..] {
             [only] => Ok(only),

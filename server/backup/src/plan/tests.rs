@@ -161,3 +161,60 @@ fn an_upgraded_cluster_is_one_line_of_history() {
     assert_eq!(route(&upgraded, Moment::Revision(3)).unwrap().begun, at(0));
     assert!(refusal(&with(point(3, 0, 50)), Moment::Newest).contains("2 histories"));
 }
+
+#[test]
+fn format_1_is_another_history_if_it_has_other_members() {
+    let names = [Name::Members(Duration::ZERO, [1, 2].into()), Name::Snapshot(point(25, 0, 50))];
+    let mut catalog = catalog(&[chain(0, 1, &[(0, 10)])], &[(4, 20)], &names);
+    catalog.earlier[0].roster = [1, 2].into();
+    assert!(route(&catalog, Moment::Newest).is_ok());
+    catalog.earlier[0].roster = [3, 4].into();
+    assert!(refusal(&catalog, Moment::Newest).contains("2 histories"));
+}
+
+/// Which of two histories a restore takes. Each has a cluster, its first and last revision, and their times.
+fn taken(histories: [(u64, [u64; 2], [u64; 2]); 2], moment: Moment) -> Option<usize> {
+    let files = (0..).zip(histories).flat_map(|(history, (cluster, [first, last], [from, to]))| {
+        let names = [
+            Name::Snapshot(point(first, 0, from)),
+            Name::Part(Index(first), point(last, to - from, to)),
+        ];
+        names.map(|name| HistoryDirectory { cluster: ClusterId(cluster), history }.path(&name))
+    });
+    let objects: Vec<_> = files.map(|path| Object { path, bytes: 1 }).collect();
+    Catalog::new(&objects, Vec::new()).unwrap().choose(moment, None).ok()?.id().parse().ok()
+}
+
+#[test]
+fn a_moment_that_production_has_not_stored_is_not_taken_from_another_cluster() {
+    let production = (7, [1, 50], [100, 200]);
+    for cluster in [7, 8] {
+        // It began earlier, later, or while production waits for its next part.
+        for times in [[90, 208], [150, 208], [201, 208]] {
+            for moment in [Moment::Revision(55), Moment::Time(at(205))] {
+                assert_eq!(
+                    taken([production, (cluster, [1, 90], times)], moment),
+                    None,
+                    "{times:?}"
+                );
+            }
+        }
+    }
+    for moment in [Moment::Revision(55), Moment::Time(at(20))] {
+        let ended = |cluster| taken([production, (cluster, [1, 90], [0, 50])], moment);
+        assert_eq!([7, 8].map(ended), [Some(1), None]);
+    }
+}
+
+#[test]
+fn the_histories_of_one_cluster_serve_their_moments() {
+    let (earlier, jump) = ((7, [1, 50], [100, 200]), 1_000_000_000);
+    // Forced, restored, and restored at other addresses.
+    for (cluster, first) in [(7, 51), (7, jump), (8, jump)] {
+        let both = [earlier, (cluster, [first, first + 9], [300, 400])];
+        let moments = [Moment::Revision(20), Moment::Time(at(150))];
+        assert_eq!(moments.map(|moment| taken(both, moment)), [Some(0); 2]);
+        let moments = [Moment::Revision(first.cast_signed() + 5), Moment::Time(at(350))];
+        assert_eq!(moments.map(|moment| taken(both, moment)), [Some(1); 2]);
+    }
+}

@@ -3,19 +3,25 @@
 //! `object_store` ends every request after 30 s, however much it has transferred. Here a download may take as long as
 //! bytes arrive, and the timeout of an upload follows its size.
 
-use std::cell::{Cell, OnceCell};
-use std::io;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
+use std::{env, fs, io};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, GetOptions, GetRange, ObjectStore as _, ObjectStoreExt as _};
+use object_store::{
+    Certificate, ClientConfigKey, ClientOptions, GetOptions, GetRange, ObjectStore as _,
+    ObjectStoreExt as _,
+};
 use url::Url;
 
 use super::{Chunks, Object, Store, Timeout, Wanted, if_found};
+
+/// The variable that names a file with further CA certificates, as for AWS's own tools.
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
 /// Timeout of a request without data, and of the wait for the next bytes of a response.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,31 +35,49 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 pub(super) struct Bucket {
     url: Url,
     /// Made at the first use, so that a wrong setting fails backups and not the member's start.
-    client: OnceCell<AmazonS3>,
+    client: RefCell<Option<AmazonS3>>,
+    /// A bucket with Object Lock demands a checksum of each upload, but some stores refuse that header.
+    sends_checksums: Cell<bool>,
     /// Doubles when a request times out, and halves again when requests are quick.
     timeout: Cell<Duration>,
 }
 
 impl Bucket {
     pub(super) fn new(url: Url) -> Self {
-        Self { url, client: OnceCell::new(), timeout: Cell::new(TIMEOUT) }
+        Self {
+            url,
+            client: RefCell::default(),
+            sends_checksums: Cell::new(false),
+            timeout: Cell::new(TIMEOUT),
+        }
     }
 
     /// The client, and the key of a path.
-    fn at(&self, path: &str) -> io::Result<(&AmazonS3, Path)> {
+    fn at(&self, path: &str) -> io::Result<(AmazonS3, Path)> {
         let root = Path::from_url_path(self.url.path()).map_err(io::Error::other)?;
         let key = Path::parse(format!("{root}/{path}")).map_err(io::Error::other)?;
-        if let Some(client) = self.client.get() {
+        if let Some(client) = self.client.borrow().clone() {
             return Ok((client, key));
         }
         use_ring();
-        let client = AmazonS3Builder::from_env()
+        let mut builder = from_env()?
             .with_url(self.url.as_str())
             .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "7days")
             // Google Cloud Storage and others lack it.
-            .with_disable_bulk_delete(true)
-            .build()?;
-        Ok((self.client.get_or_init(|| client), key))
+            .with_disable_bulk_delete(true);
+        if self.sends_checksums.get() {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        Ok((self.client.borrow_mut().insert(builder.build()?).clone(), key))
+    }
+
+    /// Whether the store has refused an upload because it had no checksum. All later uploads have one.
+    fn learns_checksums(&self, error: &io::Error) -> bool {
+        let is_demanded = error.to_string().to_lowercase().contains("content-md5");
+        if is_demanded && !self.sends_checksums.replace(true) {
+            self.client.take();
+        }
+        is_demanded
     }
 
     /// Waits for a request that sends this many bytes of a file.
@@ -89,6 +113,28 @@ impl Bucket {
         }
         result
     }
+}
+
+/// Reads the variables `AWS_…`. The library does so too, but it takes certificates only with options that replace these.
+fn from_env() -> io::Result<AmazonS3Builder> {
+    let mut options = ClientOptions::new();
+    if let Some(path) = env::var_os(CA_BUNDLE).filter(|path| !path.is_empty()) {
+        let failed = |reason: &dyn std::fmt::Display| {
+            io::Error::other(format!("{CA_BUNDLE}={}: {reason}", path.display()))
+        };
+        let bundle = fs::read(&path).map_err(|error| failed(&error))?;
+        let certificates = Certificate::from_pem_bundle(&bundle).map_err(|error| failed(&error))?;
+        if certificates.is_empty() {
+            return Err(failed(&"the file has no certificate in PEM format"));
+        }
+        options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
+    }
+    let settings = env::vars_os().filter_map(|(name, value)| {
+        let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
+        Some((name.to_ascii_lowercase().parse().ok()?, value.into_string().ok()?))
+    });
+    let builder = AmazonS3Builder::new().with_client_options(options);
+    Ok(settings.fold(builder, |builder, (key, value)| builder.with_config(key, value)))
 }
 
 async fn within<T>(
@@ -129,8 +175,14 @@ impl Store for Bucket {
     }
 
     async fn put(&self, path: &str, content: Bytes, timeout: Timeout) -> io::Result<()> {
-        let (client, key) = self.at(path)?;
-        self.upload(timeout, content.len(), client.put(&key, content.into())).await.map(drop)
+        let put = async || {
+            let (client, key) = self.at(path)?;
+            self.upload(timeout, content.len(), client.put(&key, content.clone().into())).await
+        };
+        match put().await {
+            Err(error) if self.learns_checksums(&error) => put().await.map(drop),
+            stored => stored.map(drop),
+        }
     }
 
     async fn delete(&self, path: &str) -> io::Result<()> {
@@ -154,7 +206,8 @@ impl Store for Bucket {
         let ((client, key), id) = (self.at(path)?, id.to_owned());
         let part =
             self.upload(timeout, chunk.len(), client.put_part(&key, &id, number, chunk.into()));
-        Ok(part.await?.content_id)
+        // The whole upload must begin again.
+        Ok(part.await.inspect_err(|error| _ = self.learns_checksums(error))?.content_id)
     }
 
     async fn complete(&self, path: &str, id: &str, receipts: Vec<String>) -> io::Result<()> {
@@ -177,4 +230,21 @@ impl Store for Bucket {
 )]
 fn use_ring() {
     let _chosen_before = rustls::crypto::ring::default_provider().install_default();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_that_has_timed_out_gets_more_time() {
+        let bucket = Bucket::new(Url::parse("s3://bucket").unwrap());
+        let slow = || async {
+            tokio::time::sleep(3 * TIMEOUT).await;
+            Ok(())
+        };
+        for is_stored in [false, false, true] {
+            assert_eq!(bucket.upload(Timeout::Adaptive, 1, slow()).await.is_ok(), is_stored);
+        }
+    }
 }

@@ -33,9 +33,6 @@ const NOTE_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval and timeout of the check that this member is not behind.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A follower keeps its log for this long, because it may have to continue the journal.
-const FOLLOWER_KEEPS: Duration = Duration::from_secs(30);
-
 /// The member whose state is backed up.
 #[expect(async_fn_in_trait, reason = "backups run on one thread, so the futures need not be Send")]
 pub trait Member {
@@ -63,7 +60,10 @@ pub trait Member {
     /// Some of the applied entries that follow this one; `None` if the log no longer has the next.
     async fn entries_after(&self, index: Index) -> io::Result<Option<Vec<Entry>>>;
 
-    /// Asks it to keep the entries that follow this one, as far as its disk allows.
+    /// The same from the log of any other member that responds.
+    async fn entries_of_others(&self, index: Index) -> Option<Vec<Entry>>;
+
+    /// Asks all members to keep the entries that follow this one, as far as their disks allow.
     fn keep_log_after(&self, index: Index);
 
     /// Its state as a file that ends with its SHA-256.
@@ -194,10 +194,6 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
         loop {
             let due = Instant::now() + CONFIRM_INTERVAL;
             let (mut note, _) = self.confirm().await;
-            if self.health.borrow().is_none() {
-                let since = self.started.elapsed().saturating_sub(FOLLOWER_KEEPS);
-                self.member.keep_log_after(self.timeline.borrow().applied_at(since));
-            }
             self.update(|_, _| {});
             self.changed.notify_waiters();
             while Instant::now() < due

@@ -28,7 +28,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 impl<M: Member, S: Store> Writer<'_, M, S> {
     /// Returns only if the history is no longer this cluster's own.
     pub(super) async fn snapshots(&self, tenure: &Tenure, found: History) {
-        self.count_gaps(tenure.tip(), &found);
+        self.note_gaps(tenure, tenure.tip(), &found);
         // First, because a member that keeps crashing during its snapshot would fill the store.
         self.judge(Step::Cleanup, self.remove(retention::abandoned(&found)).await);
         drop(found);
@@ -63,7 +63,6 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             let found = self.repository.store.get(mark, 0).await;
             if found.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
                 tenure.checked.take();
-                tenure.roster.take();
                 self.judge::<()>(Step::Snapshot, Err(anyhow!("{mark} has disappeared")));
                 return;
             }
@@ -72,6 +71,10 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
 
     /// Returns the path of the mark that says that the snapshot was checked.
     async fn snapshot(&self, tenure: &Tenure) -> anyhow::Result<String> {
+        // A lifecycle rule deletes files by their age, so the roster must be as young as the snapshot.
+        if !active(Mutant::RosterWrittenOnce) {
+            tenure.roster.take();
+        }
         self.write_roster(tenure).await?;
         let (at, content) = self.member.snapshot().await?;
         // Not earlier, or the snapshot would have writes from after its time.
@@ -127,7 +130,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
         }
         // If the journal has left a gap meanwhile, it has counted that itself.
         if tenure.unbroken_from.get() == unbroken_from {
-            self.count_gaps(tip, &history);
+            self.note_gaps(tenure, tip, &history);
         }
         let aborted = self.remove(retention::abandoned(&history)).await;
         self.remove(retention::outdated(&history, self.schedule.kept)).await?;
@@ -135,9 +138,11 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
     }
 
     /// The journal's way from the tip to a later snapshot is no gap yet.
-    fn count_gaps(&self, tip: Option<Point>, history: &History) {
+    fn note_gaps(&self, tenure: &Tenure, tip: Option<Point>, history: &History) {
         let gaps = history.gaps_before(tip.map_or(Index(u64::MAX), |tip| tip.at.index));
-        self.update(|health, _| health.gaps = if active(Mutant::GapUnreported) { 0 } else { gaps });
+        let count = if active(Mutant::GapUnreported) { 0 } else { gaps.len() };
+        self.update(|health, _| health.gaps = count);
+        tenure.gaps.replace(gaps);
     }
 
     /// Stops at the first failure, because the credentials probably lack the permission for all files.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use kvd_core::ids::Index;
+use kvd_core::ids::{Index, Term};
 use kvd_core::mutants::{Mutant, active};
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +29,9 @@ pub(super) struct Tenure {
     pub(super) directory: HistoryDirectory,
     /// The history's uptime when this leader took over, and that instant.
     began: (Duration, Instant),
-    /// The newest stored roster.
+    /// The last term in which it is known to have led.
+    pub(super) term: Cell<Term>,
+    /// The newest stored roster, unless it must be stored again.
     pub(super) roster: RefCell<Option<Roster>>,
     /// The point at which the journal continues, and the later snapshots to which it skips if the log does not reach
     /// back that far. If there is none, the journal waits for a snapshot.
@@ -38,22 +40,26 @@ pub(super) struct Tenure {
     pub(super) checked: Cell<Option<Index>>,
     /// The first index after the last gap that this leader left.
     pub(super) unbroken_from: Cell<Index>,
+    /// The points before and after each gap that is still open. A member that has its entries may come back.
+    pub(super) gaps: RefCell<Vec<(Point, Point)>>,
     /// The journal must not wait for its interval.
     pub(super) is_part_due: Cell<bool>,
 }
 
 impl Tenure {
-    fn new(history: &History) -> Self {
+    fn new(history: &History, term: Term) -> Self {
         let uptime = history.last().map_or(Duration::ZERO, |last| last.uptime);
         let starts =
             if active(Mutant::JournalNotContinued) { Vec::new() } else { history.starts() };
         Self {
             directory: history.directory,
             began: (uptime + Duration::from_millis(1), Instant::now()),
+            term: Cell::new(term),
             roster: RefCell::new(history.roster().cloned()),
             starts: RefCell::new(starts.into()),
             checked: Cell::new(history.base()),
             unbroken_from: Cell::new(Index(0)),
+            gaps: RefCell::default(),
             is_part_due: Cell::new(false),
         }
     }
@@ -96,7 +102,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             () = self.until(|| self.is_over()) => return self.end_early().await,
         };
         tracing::info!(directory = %history.directory, "this member writes the backups");
-        let tenure = Tenure::new(&history);
+        let tenure = Tenure::new(&history, self.member.view().at().term);
         tokio::select! {
             biased;
             () = self.journal(&tenure) => {}
@@ -116,7 +122,7 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             self.own(&histories).await
         };
         if let Some(Some(history)) = self.judge(Step::Journal, found.await) {
-            self.last_part(&Tenure::new(&history)).await;
+            self.last_part(&Tenure::new(&history, self.member.view().at().term)).await;
         }
     }
 

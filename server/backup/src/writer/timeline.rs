@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
-use kvd_core::ids::Index;
+use kvd_core::ids::{Index, Term};
 
 use crate::plan::StateId;
 
@@ -76,16 +76,15 @@ impl Timeline {
         Some((*self.0.get(at)?, before.map(|(time, _)| time)))
     }
 
-    /// The last entry that the member had at that time since its start.
-    pub(super) fn applied_at(&self, uptime: Duration) -> Index {
-        let after = self.0.partition_point(|note| note.uptime < uptime);
-        after.checked_sub(1).and_then(|at| self.0.get(at)).map_or(Index(0), |note| note.at.index)
+    /// The last note from this term or an earlier one.
+    pub(super) fn until(&self, term: Term) -> Option<Note> {
+        self.0.iter().rfind(|note| note.at.term <= term).copied()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kvd_core::ids::{Revision, Term};
+    use kvd_core::ids::Revision;
 
     use super::*;
     use crate::plan::PRECISION;

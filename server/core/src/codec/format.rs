@@ -34,7 +34,7 @@ pub enum Format {
     Third = 3,
     /// Adds compressed values, their dictionaries, and files of large values.
     Fourth = 4,
-    /// Adds shards of blocks, and values that were declared lost.
+    /// Adds shards of blocks, values that were declared lost, and imports.
     Fifth = 5,
 }
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::DecodeError;
 use super::auth::{read_change, write_change};
 use super::compressed::{read_dictionary_change, write_dictionary_change};
+use super::import::{read_import, write_import};
 use super::quota::{read_quota_change, write_quota_change};
 use super::txn::{read_delete, read_put, read_txn, write_delete, write_put, write_txn};
 use super::wire::{Reader, Writer};
@@ -128,6 +129,7 @@ pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
         16 => "Quota",
         17 => "Dictionary",
         18 => "DeclareLost",
+        19 => "Import",
         _ => return None,
     })
 }
@@ -268,6 +270,10 @@ fn write_command(out: &mut Writer, command: &Command) {
                 out.bytes(stub);
             }
         }
+        Command::Import(import) => {
+            out.u8(19);
+            write_import(out, import);
+        }
     }
 }
 
@@ -307,6 +313,7 @@ fn read_command(input: &mut Reader) -> Result<Command, DecodeError> {
         16 => Command::Quota(read_quota_change(input)?),
         17 => Command::Dictionary(read_dictionary_change(input)?),
         18 => Command::DeclareLost(input.list(|it| Ok((it.change()?, it.bytes()?)))?),
+        19 => Command::Import(read_import(input)?),
         found => return Err(DecodeError::Tag { what: "command", found }),
     })
 }

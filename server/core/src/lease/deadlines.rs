@@ -140,11 +140,7 @@ impl Deadlines {
             ..Self::new(Duration::from_millis(self.election_ms))
         };
         for (id, terms) in leases {
-            let left = match terms.remaining_seconds {
-                0 => terms.ttl_seconds,
-                noted => noted,
-            };
-            let deadline = after(now, left).saturating_add(self.election_ms);
+            let deadline = after(now, terms.left_seconds()).saturating_add(self.election_ms);
             self.insert(id, terms, deadline);
         }
     }
@@ -156,7 +152,7 @@ impl Deadlines {
         match change {
             LeaseChange::Granted { id, terms } => {
                 self.remove(id);
-                self.insert(id, terms, after(now, terms.ttl_seconds).saturating_add(slack));
+                self.insert(id, terms, after(now, terms.left_seconds()).saturating_add(slack));
             }
             LeaseChange::Renewed { id } => {
                 if let Some(due) = self.leases.get_mut(&id) {

@@ -24,6 +24,13 @@ pub struct LeaseTerms {
     pub remaining_seconds: i64,
 }
 
+impl LeaseTerms {
+    /// The seconds that the lease had left when they were last recorded.
+    pub(crate) fn left_seconds(self) -> i64 {
+        if self.remaining_seconds == 0 { self.ttl_seconds } else { self.remaining_seconds }
+    }
+}
+
 /// A change of a lease, which the members' deadlines follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::Capture;
 use crate::auth::Auth;
 use crate::checkpoint::{Meta, Table};
-use crate::codec::{DecodeError, decode_lease, encode_auth};
+use crate::codec::{DecodeError, decode_lease, encode_auth, encode_lease};
 use crate::ids::LeaseId;
 use crate::lease::table::LeaseTerms;
-use crate::tables::{row_hash, row_id};
+use crate::tables::{id_row, row_hash, row_id};
 use crate::view::View;
 
 /// A state at one moment, to be written to a file. Unlike a [`Capture`], it can be read more than once.
@@ -49,5 +49,19 @@ impl Export {
         rows.map(|(_, id, row)| {
             Ok((LeaseId(row_id(id)?.cast_signed()), decode_lease(row.clone())?))
         })
+    }
+}
+
+/// Adds a lease to the meta and the rows of an [`Export`], unless they have it.
+pub fn add_lease(
+    meta: &mut Meta,
+    rows: &mut Vec<(Table, Bytes, Bytes)>,
+    id: LeaseId,
+    terms: LeaseTerms,
+) {
+    let (id, row) = (id_row(id.0.cast_unsigned()), encode_lease(terms));
+    if let Err(at) = rows.binary_search_by(|it| (it.0, &it.1).cmp(&(Table::Lease, &id))) {
+        meta.live_hash = meta.live_hash.wrapping_add(row_hash(Table::Lease, &id, &row));
+        rows.insert(at, (Table::Lease, id, row));
     }
 }

@@ -78,6 +78,7 @@ impl State {
             Command::Put(put) => return self.put(put, wanted),
             Command::DeleteRange(delete) => return self.delete(delete, wanted),
             Command::Txn(txn) => return self.txn(txn, wanted),
+            Command::Import(import) => self.import(index, import)?,
             Command::Compact(_)
                 if active(Mutant::CompactionLocal) && wanted.asked.or(wanted.kept).is_none() =>
             {

@@ -95,13 +95,24 @@ impl State {
         wanted: Wanted,
         respond: impl Fn(Vec<OpAnswer>, Revision) -> Response,
     ) -> Result<Done, Fatal> {
-        let mut writing = self.writing_as(wanted.writer);
-        let admitted = check_quotas(&writing.reader(), &self.tables.quotas, wanted.writer, ops);
+        let reader = self.writing().reader();
+        let admitted = check_quotas(&reader, &self.tables.quotas, wanted.writer, ops);
         if let Err(rejection) = admitted.map_err(ReadError::into_fatal)?
             && !active(Mutant::QuotaOnlyForeseen)
         {
             return Ok(rejection.into());
         }
+        self.write(ops, wanted, respond)
+    }
+
+    /// The same, whatever the quotas allow.
+    pub(super) fn write(
+        &mut self,
+        ops: &[Op<'_>],
+        wanted: Wanted,
+        respond: impl Fn(Vec<OpAnswer>, Revision) -> Response,
+    ) -> Result<Done, Fatal> {
+        let mut writing = self.writing_as(wanted.writer);
         let (mut asked, mut kept) = (Building::within(wanted.asked), Building::within(wanted.kept));
         let mut effects = Vec::with_capacity(ops.len());
         for &op in ops {

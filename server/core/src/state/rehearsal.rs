@@ -3,7 +3,7 @@
 
 use super::State;
 use super::commands::Wanted;
-use crate::command::{Command, Compare, CompareTarget, Proposal, Txn, TxnOp};
+use crate::command::{Command, Compare, CompareTarget, Import, Proposal, Txn, TxnOp};
 use crate::meter::{Cost, Meter};
 use crate::mvcc::answer::{Op, read_ahead};
 use crate::mvcc::txn;
@@ -18,7 +18,9 @@ impl State {
         let ops = match &proposal.command {
             Command::Put(put) if put.prev_kv || put.ignore_value => vec![Op::Put(put)],
             Command::DeleteRange(delete) if delete.prev_kv => vec![Op::DeleteRange(delete)],
-            Command::Txn(txn) if limits != [None; 2] || depends_on_values(txn) => {
+            Command::Txn(txn) | Command::Import(Import::Changes(_, txn))
+                if limits != [None; 2] || depends_on_values(txn) =>
+            {
                 let plan = only_damage(txn::plan(&reader().metered(&meter), txn))?;
                 plan.and_then(Result::ok).map_or_else(Vec::new, |plan| plan.ops)
             }

@@ -10,10 +10,10 @@ use kvd_core::codec::{
 };
 use kvd_core::command::{
     Actor, AlarmChange, AlarmKind, ClusterVersion, Command, Compact, Compare, CompareOperator,
-    CompareTarget, Compressed, DeleteRange, DictionaryChange, LeaseExpire, LeaseGrant,
-    LeaseRemaining, LeaseRenew, LeaseRevoke, Limits, Membership, Proposal, Publish, Put,
-    QuotaChange, RangeQuery, Remaining, RevisionFilter, Scope, SortOrder, SortTarget, Trace, Txn,
-    TxnOp,
+    CompareTarget, Compressed, DeleteRange, DictionaryChange, Import, LeaseExpire, LeaseGrant,
+    LeaseRemaining, LeaseRenew, LeaseRevoke, LeaseTimes, Limits, Membership, Proposal, Publish,
+    Put, QuotaChange, RangeQuery, Remaining, RevisionFilter, Scope, SortOrder, SortTarget, Trace,
+    Txn, TxnOp,
 };
 use kvd_core::ids::{Incarnation, Index, LeaseId, MemberId, QuotaId, RequestId, Revision};
 use kvd_core::limits::TXN_DEPTH_MAX;
@@ -143,6 +143,16 @@ fn compression_commands() -> [Command; 3] {
     ]
 }
 
+fn import_commands() -> [Command; 3] {
+    let changes = Txn { success: vec![TxnOp::Txn(Txn::default())], ..Txn::default() };
+    let lease = LeaseTimes { id: LeaseId(1), ttl_seconds: 300, left_seconds: 2 };
+    [
+        Command::Import(Import::Changes(Revision(300), changes)),
+        Command::Import(Import::LeaseEnd(Revision(300), LeaseId(1))),
+        Command::Import(Import::Leases(vec![lease])),
+    ]
+}
+
 fn meta() -> Meta {
     Meta {
         sequence: 3,
@@ -190,6 +200,7 @@ fn formats_are_locked() {
         .chain(auth_commands())
         .chain(quota_commands())
         .chain(compression_commands())
+        .chain(import_commands())
     {
         let name = format!("{command:?}");
         let name = name.split('(').next().unwrap_or_default().to_owned();

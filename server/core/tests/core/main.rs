@@ -9,6 +9,7 @@ mod common;
 mod compression;
 mod costs;
 mod damage;
+mod import;
 mod large;
 mod lease_memory;
 mod model;

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use kvd_core::checkpoint::{Meta, Table};
 use kvd_core::ids::ChangeId;
 use kvd_core::lease::table::LeaseTerms;
 use kvd_core::outcome::Fatal;
@@ -179,29 +180,41 @@ impl Content {
         Ok(())
     }
 
-    /// The header and all rows in values of up to [`ROWS`] pieces each, then the digest.
     fn own(&mut self, from: usize) -> Result<(), WriteError> {
-        let mut end = from;
-        let mut pieces = BytesMut::new();
-        if from == 0 {
-            Piece::Header { meta: Box::new(self.state.meta.clone()), base: None }
-                .encode_to(&mut pieces);
-        }
-        for (table, id, row) in self.state.rows[from..].iter().take(ROWS) {
-            Piece::Row { table: *table, id: id.clone(), row: row.clone() }.encode_to(&mut pieces);
-            end += 1;
-            if pieces.len() >= OWN_BYTES {
-                break;
-            }
-        }
-        let number = u32::try_from(from).expect("a state has fewer rows than fit into memory");
-        self.pass.put(&number.to_be_bytes(), &pieces)?;
-        if end < self.state.rows.len() {
-            self.parts.push_front(Part::Own(end));
-            return Ok(());
-        }
-        self.pass.put(DIGEST, &self.digest.to_be_bytes())
+        let Export { meta, rows, .. } = &self.state;
+        let next = put_own(&mut self.pass, meta, rows, from, self.digest)?;
+        self.parts.extend(next.map(Part::Own));
+        Ok(())
     }
+}
+
+/// Passes one value of [`OWN`], and returns the first row of the next. The values have the header and all rows in up to
+/// [`ROWS`] pieces each; the digest follows the last one.
+pub(crate) fn put_own(
+    pass: &mut Pass<'_>,
+    meta: &Meta,
+    rows: &[(Table, Bytes, Bytes)],
+    from: usize,
+    digest: u64,
+) -> Result<Option<usize>, WriteError> {
+    let mut end = from;
+    let mut pieces = BytesMut::new();
+    if from == 0 {
+        Piece::Header { meta: Box::new(meta.clone()), base: None }.encode_to(&mut pieces);
+    }
+    for (table, id, row) in rows[from..].iter().take(ROWS) {
+        Piece::Row { table: *table, id: id.clone(), row: row.clone() }.encode_to(&mut pieces);
+        end += 1;
+        if pieces.len() >= OWN_BYTES {
+            break;
+        }
+    }
+    let number = u32::try_from(from).expect("a state has fewer rows than fit into memory");
+    pass.put(&number.to_be_bytes(), &pieces)?;
+    if end < rows.len() {
+        return Ok(Some(end));
+    }
+    pass.put(DIGEST, &digest.to_be_bytes()).map(|()| None)
 }
 
 /// The state has no such content, and it does not change between the passes.

@@ -6,6 +6,7 @@ use kvd_core::codec::{DecodeError, counter};
 use kvd_core::command::ClusterVersion;
 use kvd_core::ids::{Index, LeaseId, LogId, Revision, Term};
 use kvd_core::snapshot::{Decoder, Piece, StateBuilder};
+use kvd_core::view::Record;
 
 use super::records::{self, decode_key};
 use super::tables::{
@@ -37,10 +38,10 @@ pub struct Import {
 
 /// The content of kvd's own bucket.
 #[derive(Debug, Default)]
-struct Own {
+pub(crate) struct Own {
     pieces: Decoder,
     header: Option<Box<Meta>>,
-    rows: Vec<(Table, Bytes, Bytes)>,
+    pub(crate) rows: Vec<(Table, Bytes, Bytes)>,
     /// The digest of all other buckets when kvd wrote this.
     digest: Option<u64>,
     /// Why it cannot be read. This does not matter if etcd continued from it.
@@ -71,15 +72,13 @@ impl Import {
         self.bucket = name;
     }
 
-    /// Takes the next entry of the bucket.
-    pub fn take(&mut self, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+    /// Takes the next entry of the bucket. Returns it if it is a record of the history.
+    pub fn take(&mut self, key: &[u8], value: &Bytes) -> Result<Option<Record>, DecodeError> {
         self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
         let bucket = &*self.bucket;
         if bucket == OWN.as_bytes() {
-            if let Err(error) = self.own.take(key, value) {
-                self.own.error.get_or_insert(error);
-            }
-            return Ok(());
+            self.own.take(key, value);
+            return Ok(None);
         }
         self.digest = self.digest.wrapping_add(share(bucket, key, value));
         match bucket {
@@ -117,22 +116,21 @@ impl Import {
             }
             _ => {}
         }
-        Ok(())
+        Ok(None)
     }
 
-    fn record(&mut self, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+    fn record(&mut self, key: &[u8], value: &Bytes) -> Result<Option<Record>, DecodeError> {
         self.last = decode_key(key)?.0.main;
-        records::decode(key, value)?.map_or(Ok(()), |record| self.state.add_record(&record))
+        let record = records::decode(key, value)?;
+        record.iter().try_for_each(|record| self.state.add_record(record))?;
+        Ok(record)
     }
 
     /// Call it after the last entry. `is_whole` says that a hash has proved the file.
     pub fn finish(self, is_whole: bool) -> Result<Imported, DecodeError> {
-        let own = self.own;
+        let mut own = self.own;
         let blocks = self.state.blocks();
-        if own.digest == Some(self.digest) {
-            // Nothing has changed since kvd wrote the file, so its own rows count.
-            own.error.map_or(Ok(()), Err)?;
-            let meta = *own.header.ok_or(DecodeError::Short)?;
+        if let Some(meta) = own.valid_header(self.digest)? {
             let keys = self.state.verify(&meta, &own.rows)?;
             return Ok(Imported {
                 meta,
@@ -159,7 +157,23 @@ impl Import {
 }
 
 impl Own {
-    fn take(&mut self, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+    /// Takes the next entry of the bucket.
+    pub(crate) fn take(&mut self, key: &[u8], value: &Bytes) {
+        if let Err(error) = self.decode(key, value) {
+            self.error.get_or_insert(error);
+        }
+    }
+
+    /// The header, if the other buckets have this digest since kvd wrote them. Only then do the rows count.
+    pub(crate) fn valid_header(&mut self, digest: u64) -> Result<Option<Meta>, DecodeError> {
+        if self.digest != Some(digest) {
+            return Ok(None);
+        }
+        self.error.take().map_or(Ok(()), Err)?;
+        Ok(Some(*self.header.take().ok_or(DecodeError::Short)?))
+    }
+
+    fn decode(&mut self, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
         if key == DIGEST {
             self.digest = Some(number(value)?);
             return Ok(());

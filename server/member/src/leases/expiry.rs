@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::codec;
-use kvd_core::command::{Command, LeaseExpire, LeaseRenew, Proposal};
+use kvd_core::command::{Command, HOLD, LeaseExpire, LeaseRenew, Proposal};
 use kvd_core::ids::LeaseId;
 use kvd_core::lease::deadlines::Overdue;
 use tokio::time::Instant;
 
 use super::pace::{Pace, fitting};
 use super::{Leases, Parts};
-use crate::migration::HOLD;
 use crate::peer::pool::until;
 use crate::raft::Leadership;
 

@@ -252,6 +252,8 @@ impl<'a> Parts<'a> {
         let space =
             Arc::new(Space::new(volume, log, raft.clone(), peers.clone(), published.clone()));
         let cluster = Cluster {
+            // The replay of the log may make a checkpoint, so the first purge can come before the backups begin.
+            journaled: config.writes_backups.then(|| watch::Sender::new(Index(0))),
             raft,
             peers,
             published: published.clone(),
@@ -315,8 +317,6 @@ impl<'a> Parts<'a> {
             budgets,
             readers: ReaderPool::new(world.threads),
             scanners: ReaderPool::new(world.threads),
-            // The replay of the log may make a checkpoint, so the first purge can come before the backups begin.
-            journaled: watch::Sender::new(Index(if config.writes_backups { 0 } else { u64::MAX })),
             odd_members: watch::Sender::default(),
             leader_changes: Counter::default(),
         };

@@ -1,8 +1,8 @@
-//! Sends single records and entries to a member whose own copies are damaged.
+//! Sends single records and entries to a member whose own copies are damaged or gone.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kvd_core::ids::{ChangeId, LogId, Revision};
+use kvd_core::ids::{ChangeId, Index, LogId, Revision};
 use kvd_core::limits::BLOCK_RECORDS_MAX;
 use kvd_core::view::{PeerCopy, View};
 use kvd_proto::peer::{self, record_copy};
@@ -60,6 +60,27 @@ impl PeerSide {
         let continues_state = log.purged.is_none_or(|purged| purged.index.0 <= applied);
         let last = log.last.filter(|_| continues_state).map_or(applied, |last| last.index.0);
         self.unless_fenced(peer::FetchRecordsReply { copies, applied, last })
+    }
+
+    /// Some of the entries that this member has applied after an index.
+    pub async fn applied_entries(
+        &self,
+        request: peer::AppliedEntriesRequest,
+    ) -> Result<peer::AppliedEntriesReply, Status> {
+        let (state, log) = self.state.get().zip(self.parts.log.clone()).ok_or_else(starting)?;
+        let (from, to) =
+            (Index(request.after.saturating_add(1)), state.published().applied().next());
+        let read = move || {
+            if from < to { log.read(from, to, SNAPSHOT_PIECE_BYTES) } else { Ok(Vec::new()) }
+        };
+        let entries = self.parts.readers.run(read).await.ok_or_else(starting)?;
+        let entries = entries.map_err(|error| Status::unavailable(error.to_string()))?;
+        let has_next = entries.first().is_some_and(|first| first.log_id.index == from);
+        let entries = entries.into_iter().filter(|_| has_next).map(|entry| {
+            let (log_id, payload) = (Some(to_log_id(entry.log_id)), entry.payload);
+            peer::LogEntry { log_id, payload, ..peer::LogEntry::default() }
+        });
+        Ok(peer::AppliedEntriesReply { entries: entries.collect() })
     }
 
     /// An entry with the ones before it, as far as this member can read them.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use kvd_core::codec;
 use kvd_core::command::Proposal;
 use kvd_core::mutants::{Mutant, active};
@@ -19,6 +20,7 @@ use kvd_proto::peer::{NotAppended, Outcome, ProposeReply, ProposeRequest};
 use kvd_telemetry::traces::Traces;
 use prost::Message as _;
 use tokio::sync::RwLock;
+use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
@@ -142,6 +144,25 @@ impl Proposer {
         let applied = until_applied(&self.cluster, deadline.outcome, attempt).await?;
         self.cluster.budgets.writes.served(&turn);
         Ok(applied)
+    }
+
+    /// Proposes in one turn and in this order, unless the leader changes meanwhile. The proposals may have any size.
+    pub(crate) async fn propose_all(
+        &self,
+        demand: Demand,
+        deadline: Deadline,
+        proposals: &[Bytes],
+    ) -> Result<Vec<Applied>, Unavailable> {
+        let _pending = Pending::new(&self.pending);
+        let turn = &Arc::new(self.wait_for_turn(demand, deadline.admission).await?);
+        let _in_flight = self.begin().await.ok_or(Unavailable::Stopped)?;
+        let mut attempts = Vec::with_capacity(proposals.len());
+        for proposal in proposals {
+            let attempt = move || self.forwarder.propose(Arc::clone(turn), proposal.clone());
+            attempts.push(until_applied(&self.cluster, deadline.outcome, attempt));
+        }
+        // Futures that have used up the task's budget would go on in another order.
+        unconstrained(try_join_all(attempts)).await
     }
 
     async fn wait_for_turn(&self, demand: Demand, deadline: Instant) -> Result<Turn, Unavailable> {

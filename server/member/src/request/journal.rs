@@ -2,23 +2,29 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use kvd_core::codec::decode_payload;
 use kvd_core::command::Entry;
-use kvd_core::ids::Index;
+use kvd_core::ids::{Index, MemberId};
 use kvd_core::view::View;
-use tokio::sync::watch;
+use kvd_proto::peer::{AppliedEntriesRequest, LogEntry};
 
 use super::Reader;
-use crate::apply::Published;
+use crate::cluster::Cluster;
 use crate::handles::Handles;
+use crate::limits::{SLOW_LINE_BYTES_PER_MS, SNAPSHOT_PIECE_BYTES};
+use crate::peer::pool::{CallError, Lane};
+use crate::peer::wire::from_log_id;
 use crate::raft::LogStore;
 
 /// Reads a member's applied entries.
 pub struct Journal {
-    published: Published,
+    cluster: Cluster,
     reader: Arc<Reader>,
     log: LogStore,
-    journaled: watch::Sender<Index>,
     went_on_alone: bool,
 }
 
@@ -26,10 +32,9 @@ impl Journal {
     pub(super) fn new(handles: &Handles<'_>, reader: Arc<Reader>, went_on_alone: bool) -> Self {
         let traces = handles.world.traces.clone();
         Self {
-            published: handles.cluster.published.clone(),
+            cluster: handles.cluster.clone(),
             reader,
             log: LogStore::new(handles.log.clone(), handles.readers.clone(), traces),
-            journaled: handles.journaled.clone(),
             went_on_alone,
         }
     }
@@ -41,12 +46,12 @@ impl Journal {
 
     /// The state after the last applied entry.
     pub fn view(&self) -> View {
-        self.published.view()
+        self.cluster.published.view()
     }
 
     /// Returns once this entry is applied.
     pub async fn applied(&self, index: Index) {
-        self.published.visible(index).await;
+        self.cluster.published.visible(index).await;
     }
 
     /// Returns true once every write that was acknowledged before the call is applied.
@@ -57,7 +62,7 @@ impl Journal {
     /// The next applied entries after this one, about a megabyte; `None` if the log no longer has them. May read from the
     /// device.
     pub async fn entries_after(&self, after: Index) -> io::Result<Option<Vec<Entry>>> {
-        let applied = self.published.applied();
+        let applied = self.cluster.published.applied();
         if after >= applied {
             return Ok(Some(Vec::new()));
         }
@@ -65,8 +70,43 @@ impl Journal {
         Ok((!entries.is_empty()).then_some(entries))
     }
 
-    /// Keeps the entries after this one from being purged, up to a limit and while the disk has space.
+    /// The same from the first other member that has them. A log begins later than the others after its member has
+    /// received a state.
+    pub async fn entries_of_others(&self, after: Index) -> Option<Vec<Entry>> {
+        let applied = self.cluster.published.applied();
+        let members = self.cluster.raft.peer_urls().into_keys();
+        let others = members.filter(|id| *id != self.cluster.own_id());
+        let mut replies: FuturesUnordered<_> = others
+            .filter(|id| !self.cluster.peers.is_gone(*id))
+            .map(|id| self.ask(id, after))
+            .collect();
+        while let Some(reply) = replies.next().await {
+            let entries = reply.unwrap_or_default().into_iter().map_while(|entry| {
+                let log_id = from_log_id(entry.log_id?).filter(|id| id.index <= applied)?;
+                let (proposal, membership) = decode_payload(entry.payload).ok()?;
+                Some(Entry { log_id, proposal, membership })
+            });
+            let entries = Vec::from_iter(entries);
+            if entries.first().is_some_and(|first| first.log_id.index == after.next()) {
+                return Some(entries);
+            }
+        }
+        None
+    }
+
+    async fn ask(&self, member: MemberId, after: Index) -> Result<Vec<LogEntry>, CallError> {
+        let peers = &self.cluster.peers;
+        let request = peers.request(member, AppliedEntriesRequest { after: after.0 });
+        let mut client = peers.client(member, &[], Lane::Snapshots);
+        let reply = async { Ok(client.applied_entries(request).await?.into_inner().entries) };
+        let sending = Duration::from_millis(SNAPSHOT_PIECE_BYTES as u64 / SLOW_LINE_BYTES_PER_MS);
+        peers.limit(peers.timing_to(member).call() + sending, reply).await
+    }
+
+    /// Has all members keep the entries after this one, up to a limit and while the disk has space.
     pub fn keep_after(&self, index: Index) {
-        self.journaled.send_replace(index);
+        if let Some(journaled) = &self.cluster.journaled {
+            journaled.send_replace(index);
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! A write on its way to the log. The member admits it if the store may grow, keeps it out of the log if the state
 //! machine would refuse it, and has it wait for its turn, all within one deadline. Afterwards it builds a large answer.
 
+mod import;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 

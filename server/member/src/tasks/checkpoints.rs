@@ -66,7 +66,7 @@ pub(super) struct Purge {
     checkpoints: Checkpoints,
     snapshots: SnapshotSender,
     volume: Arc<SpaceWatch>,
-    journaled: watch::Receiver<Index>,
+    journaled: Option<watch::Sender<Index>>,
     /// Entries below the applied one that stay; etcd's `--snapshot-catchup-entries`.
     entries: u64,
 }
@@ -81,7 +81,7 @@ impl Purge {
             checkpoints: handles.checkpoints.clone(),
             snapshots: handles.snapshots.clone(),
             volume: Arc::clone(&handles.world.volume),
-            journaled: handles.journaled.subscribe(),
+            journaled: handles.cluster.journaled.clone(),
             entries: handles.config.snapshot_catchup_entries,
         }
     }
@@ -150,8 +150,10 @@ impl Purge {
         if let Some(sent) = self.snapshots.oldest_on_its_way() {
             upto = upto.min(sent.max(log.beyond_newest(bytes_max)));
         }
-        let for_backup = log.beyond_newest(LOG_RETAINED_FOR_BACKUP_BYTES.min(bytes_max));
-        upto = upto.min(for_backup.max(*self.journaled.borrow()));
+        if let Some(journaled) = &self.journaled {
+            let for_backup = log.beyond_newest(LOG_RETAINED_FOR_BACKUP_BYTES.min(bytes_max));
+            upto = upto.min(for_backup.max(*journaled.borrow()));
+        }
         (upto > Index(0)).then_some(upto)
     }
 }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use kvd_backup::{begin_log, write_first_state};
+use kvd_backup::{begin_log, pieces_of, write_first_state};
 use kvd_config::Config;
 use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId, Term};
 use kvd_core::snapshot::founding::Founding;
@@ -128,8 +128,13 @@ impl Directory {
             (MemberId(seat.id), Member { name, client_urls, ..Member::default() })
         };
         let founding = Founding::with_names(seats.iter().map(named).collect());
-        let first =
-            write_first_state(file, &mut self.prepare(etcd)?, founding, etcd.membership(), 0)?;
+        let first = write_first_state(
+            pieces_of(file),
+            &mut self.prepare(etcd)?,
+            founding,
+            etcd.membership(),
+            0,
+        )?;
         Ok(Position { term: first.applied.term.0, index: first.applied.index.0 })
     }
 

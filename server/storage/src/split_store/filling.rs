@@ -1,6 +1,9 @@
 //! Writes the large blocks of an arriving snapshot into files. Nothing counts before the inner store has their rows.
 
+use std::collections::VecDeque;
+use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Meta, StoreError};
@@ -17,6 +20,9 @@ pub struct Filling {
     sync_bytes: usize,
     waiting: Vec<(BlockId, Bytes)>,
     waiting_bytes: u64,
+    /// Files that other threads write, the oldest first, and their largest number.
+    writing: VecDeque<JoinHandle<Result<Indexed, StoreError>>>,
+    writing_max: usize,
     blocks: usize,
     rows: Vec<(Bytes, Bytes)>,
 }
@@ -26,7 +32,23 @@ impl Filling {
     pub fn new(disk: Arc<dyn Disk>, plan: Plan, sync_bytes: u64) -> Self {
         let (waiting, rows) = (Vec::new(), Vec::new());
         let sync_bytes = usize::try_from(sync_bytes).unwrap_or(usize::MAX);
-        Self { disk, plan, sync_bytes, waiting, waiting_bytes: 0, blocks: 0, rows }
+        let (writing, writing_max) = (VecDeque::new(), 0);
+        Self {
+            disk,
+            plan,
+            sync_bytes,
+            waiting,
+            waiting_bytes: 0,
+            writing,
+            writing_max,
+            blocks: 0,
+            rows,
+        }
+    }
+
+    /// Writes two files at a time on threads of their own, so that one uses the processor while the other is synced.
+    pub(crate) fn hurry(&mut self) {
+        self.writing_max = 2;
     }
 
     /// Adds a [large block](kvd_core::mvcc::LargeBlock::is_one).
@@ -43,7 +65,8 @@ impl Filling {
         if !self.waiting.is_empty() {
             self.write()?;
         }
-        Ok((inner_meta(meta, self.blocks, self.rows.len())?, self.rows))
+        self.wait_until(0)?;
+        Ok((inner_meta(meta, self.blocks, self.rows.len())?, std::mem::take(&mut self.rows)))
     }
 
     fn write(&mut self) -> Result<(), StoreError> {
@@ -52,11 +75,39 @@ impl Filling {
         if self.disk.free_bytes().map_err(super::failed)? < needed {
             return Err(StoreError::NoSpace);
         }
-        let (number, blocks) = (self.rows.len() as u64 + 1, std::mem::take(&mut self.waiting));
-        let Indexed { file, entries, dead } =
-            ValueFile::write(&*self.disk, number, blocks, self.sync_bytes)?;
+        self.wait_until(self.writing_max.saturating_sub(1))?;
+        let number = (self.rows.len() + self.writing.len()) as u64 + 1;
+        let (disk, blocks) = (Arc::clone(&self.disk), std::mem::take(&mut self.waiting));
+        let sync_bytes = self.sync_bytes;
+        let write = move || ValueFile::write(&*disk, number, blocks, sync_bytes);
+        match self.writing_max {
+            0 => self.add(write()?),
+            _ => {
+                self.writing.push_back(thread::Builder::new().spawn(write).map_err(super::failed)?)
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until only so many files are being written.
+    fn wait_until(&mut self, writing: usize) -> Result<(), StoreError> {
+        while self.writing.len() > writing
+            && let Some(oldest) = self.writing.pop_front()
+        {
+            self.add(oldest.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, Indexed { file, entries, dead }: Indexed) {
         self.blocks += entries.len();
         self.rows.push((file.row_id(), file.row(&dead)));
-        Ok(())
+    }
+}
+
+/// The caller deletes the directory next.
+impl Drop for Filling {
+    fn drop(&mut self) {
+        self.writing.drain(..).for_each(|thread| drop(thread.join()));
     }
 }

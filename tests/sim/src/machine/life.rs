@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use kvd::credentials::Credentials;
 use kvd::service;
 use kvd_config::{AuthConfig, Url};
@@ -55,8 +56,10 @@ impl Machine {
             };
             self.state().node = Arc::downgrade(&node);
             let mut stop = Stop::Asked;
+            let backups = self.state().backups.map(|write| write(Arc::clone(&node)));
             tokio::select! {
                 biased;
+                Some(()) = OptionFuture::from(backups) => unreachable!("nothing stops the backups"),
                 () = node.removed() => stop = Stop::Removed,
                 // The sender lives as long as the machine.
                 _asked = asked.wait_for(|asked| *asked) => {}
@@ -206,12 +209,13 @@ impl Machine {
     }
 
     fn config(&self, founders: BTreeMap<MemberId, Vec<String>>) -> MemberConfig {
+        let writes_backups = self.state().backups.is_some();
         MemberConfig {
             name: NAMES[self.index].to_owned(),
             founders,
             topology: None,
             avoids_leadership: false,
-            writes_backups: false,
+            writes_backups,
             peer_urls: self.peer_url(self.index),
             client_urls: url(self.index, CLIENT_PORT),
             limits: NodeLimits {

@@ -4,7 +4,7 @@
 
 mod cluster;
 mod judge;
-mod store;
+pub(super) mod store;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

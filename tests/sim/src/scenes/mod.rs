@@ -19,6 +19,7 @@ mod fair;
 mod full_disk;
 mod handover;
 mod holes;
+mod journal;
 mod leader;
 mod members;
 mod patterns;
@@ -39,6 +40,7 @@ pub(crate) fn all() -> impl Iterator<Item = (String, fn())> {
         ("full_disk", full_disk::SCENES),
         ("handover", handover::SCENES),
         ("holes", holes::SCENES),
+        ("journal", journal::SCENES),
         ("leader", leader::SCENES),
         ("members", members::SCENES),
         ("patterns", patterns::SCENES),

@@ -15,7 +15,7 @@ use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::lease_client::LeaseClient;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvd_proto::etcdserverpb::watch_client::WatchClient;
-use kvd_sim::machine::{CLIENT_PORT, Flags, Gained, Leaves, Machine, Stop, id};
+use kvd_sim::machine::{Backups, CLIENT_PORT, Flags, Gained, Leaves, Machine, Stop, id};
 use kvd_sim::net::NAMES as ALL_NAMES;
 use kvd_sim::net::channel;
 use rand::rngs::StdRng;
@@ -70,6 +70,14 @@ impl Scene {
     pub(super) fn with_tick(seed: u64, tick_ms: u64) -> Self {
         let mut scene = Self::prepare(seed, tick_ms, FLAGS);
         scene.until("all serve", |machines| machines.iter().all(serves));
+        scene.write_some();
+        scene
+    }
+
+    /// The same with members that write backups.
+    pub(super) fn with_backups(seed: u64, tick_ms: u64, backups: Backups) -> Self {
+        let mut scene = Self::prepare(seed, tick_ms, FLAGS);
+        scene.machines.iter().for_each(|machine| machine.write_backups(Some(backups)));
         scene.write_some();
         scene
     }

@@ -220,6 +220,10 @@ impl Member for Node {
         Ok((index >= self.line.purged.get()).then_some(entries))
     }
 
+    async fn entries_of_others(&self, _: Index) -> Option<Vec<Entry>> {
+        None
+    }
+
     fn keep_log_after(&self, _: Index) {}
 
     async fn snapshot(&self) -> anyhow::Result<(StateId, Content)> {

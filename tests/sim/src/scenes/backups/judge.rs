@@ -116,7 +116,7 @@ impl World {
             // Only a member that ran all the time, with a right clock, can date every entry.
             let loses_dates = [Fault::Failover, Fault::Blackout, Fault::Restart, Fault::ClockAhead];
             if !self.faults.iter().any(|fault| loses_dates.contains(fault)) {
-                by_time?;
+                by_time.with_context(|| format!("{:#?}", self.bucket.borrow().files.keys()))?;
             }
         }
         Ok(())

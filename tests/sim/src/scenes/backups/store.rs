@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,27 +15,33 @@ use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 
 /// The longest time for which a listing lacks a new file.
-pub(super) const LISTING_LAG: Duration = Duration::from_secs(3);
+pub(in crate::scenes) const LISTING_LAG: Duration = Duration::from_secs(3);
+
+/// One clock for all hosts of a simulation, whose own clocks begin anew with each start.
+fn now() -> Instant {
+    static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    turmoil::sim_elapsed().map_or_else(Instant::now, |elapsed| *BEGIN + elapsed)
+}
 
 /// The content and the faults of the store.
-pub(super) struct Bucket {
+pub(in crate::scenes) struct Bucket {
     /// Each file, and from when on listings have it.
-    pub(super) files: BTreeMap<String, (Bytes, Instant)>,
+    pub(in crate::scenes) files: BTreeMap<String, (Bytes, Instant)>,
     /// The chunks of each unfinished upload, and when it began.
-    pub(super) uploads: BTreeMap<String, (Vec<Bytes>, Instant)>,
+    pub(in crate::scenes) uploads: BTreeMap<String, (Vec<Bytes>, Instant)>,
     /// The line of history that wrote each directory.
-    pub(super) owners: BTreeMap<String, usize>,
-    pub(super) is_flaky: bool,
-    pub(super) is_down: bool,
-    pub(super) denies_deletes: bool,
-    pub(super) deleted: usize,
+    pub(in crate::scenes) owners: BTreeMap<String, usize>,
+    pub(in crate::scenes) is_flaky: bool,
+    pub(in crate::scenes) is_down: bool,
+    pub(in crate::scenes) denies_deletes: bool,
+    pub(in crate::scenes) deleted: usize,
     /// Changes that a line of history made in the directory of another one.
-    pub(super) trespasses: Vec<String>,
+    pub(in crate::scenes) trespasses: Vec<String>,
     rng: StdRng,
 }
 
 impl Bucket {
-    pub(super) fn new(rng: StdRng) -> Rc<RefCell<Self>> {
+    pub(in crate::scenes) fn new(rng: StdRng) -> Rc<RefCell<Self>> {
         Rc::new(RefCell::new(Self {
             files: BTreeMap::new(),
             uploads: BTreeMap::new(),
@@ -58,15 +65,15 @@ impl Bucket {
     fn store(&mut self, line: usize, path: String, content: Bytes) {
         self.touch(line, &path);
         let lag = LISTING_LAG.mul_f64(if self.is_flaky { self.rng.random() } else { 0.0 });
-        self.files.insert(path, (content, Instant::now() + lag));
+        self.files.insert(path, (content, now() + lag));
     }
 }
 
 /// The store, as the members of one line of history or an operator reach it.
 #[derive(Clone)]
-pub(super) struct Access {
-    pub(super) bucket: Rc<RefCell<Bucket>>,
-    pub(super) line: usize,
+pub(in crate::scenes) struct Access {
+    pub(in crate::scenes) bucket: Rc<RefCell<Bucket>>,
+    pub(in crate::scenes) line: usize,
 }
 
 impl Access {
@@ -111,7 +118,7 @@ impl Store for Access {
     async fn list(&self, is_wanted: Wanted) -> io::Result<Vec<Object>> {
         self.request(move |bucket, _| {
             let listed = bucket.files.iter().filter(|(path, (_, from))| {
-                *from <= Instant::now() && path.split('/').next().is_some_and(|it| is_wanted(it))
+                *from <= now() && path.split('/').next().is_some_and(|it| is_wanted(it))
             });
             let listed = listed.map(|(path, (file, _))| (path.clone(), file.len() as u64));
             Ok(listed.map(|(path, bytes)| Object { path, bytes }).collect())
@@ -160,7 +167,7 @@ impl Store for Access {
     async fn begin(&self, _: &str) -> io::Result<String> {
         self.request(|bucket, _| {
             let id = bucket.rng.random::<u64>().to_string();
-            bucket.uploads.insert(id.clone(), (Vec::new(), Instant::now()));
+            bucket.uploads.insert(id.clone(), (Vec::new(), now()));
             Ok(id)
         })
         .await
