@@ -38,7 +38,7 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// Bytes of pieces that go to the writing thread together, and batches that are read ahead while that waits for a sync.
 const BATCH_BYTES: usize = 512 << 10;
-const BATCHES_AHEAD: usize = 32;
+const BATCHES_AHEAD: usize = 24;
 
 /// Takes the next piece of a state.
 pub type Take<'a> = &'a mut dyn FnMut(Piece) -> io::Result<()>;

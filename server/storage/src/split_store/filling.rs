@@ -56,7 +56,9 @@ impl Filling {
         // A slice would keep a whole chunk of the stream in memory.
         self.waiting.push((id, Bytes::copy_from_slice(block)));
         self.waiting_bytes += block.len() as u64;
-        if self.waiting_bytes >= self.plan.value_file_bytes() { self.write() } else { Ok(()) }
+        // Files that are written together share the memory of one.
+        let file_bytes = self.plan.value_file_bytes() / self.writing_max.max(1) as u64;
+        if self.waiting_bytes >= file_bytes { self.write() } else { Ok(()) }
     }
 
     /// Makes all files durable. Returns the inner store's meta, and the ids and contents of its rows in
