@@ -144,7 +144,7 @@ mod tests {
         };
         assert_eq!(get("key", 7), Some(b"no lease".to_vec()));
         assert_eq!(get(LEASE, 6), Some(vec![0x08, 6, 0x10, 9]));
-        assert_eq!(get(LEASE, 7), Some(vec![0x08, 7, 0x10, 60, 0x18, 25]));
+        assert_eq!(get(LEASE, 7), Some(vec![0x08, 7, 0x10, 60, 0x78, 25]));
         assert_eq!(get(LEASE, 8), Some(vec![0x08, 8, 0x10, 60]));
         assert!(db.bucket(&[OWN.as_bytes()]).unwrap().is_none());
     }

@@ -19,6 +19,9 @@ struct Lease {
     ttl_seconds: i64,
     #[prost(int64, tag = 3)]
     remaining_seconds: i64,
+    /// The same, as a migration notes it. etcd skips this field: it would renew the lease only to the time in the one above.
+    #[prost(int64, tag = 15)]
+    noted_seconds: i64,
 }
 
 /// Reads a message. Its keys and values are slices of the input.
@@ -63,13 +66,13 @@ pub(crate) fn alarm_kind(number: i32) -> Result<AlarmKind, DecodeError> {
 
 pub(crate) fn encode_lease(id: LeaseId, terms: LeaseTerms) -> Vec<u8> {
     let LeaseTerms { ttl_seconds, remaining_seconds, .. } = terms;
-    Lease { id: id.0, ttl_seconds, remaining_seconds }.encode_to_vec()
+    Lease { id: id.0, ttl_seconds, remaining_seconds, noted_seconds: 0 }.encode_to_vec()
 }
 
 /// Notes in a lease's message how many seconds it has left.
 pub(crate) fn with_remaining(lease: &[u8], seconds: u64) -> Vec<u8> {
     // Of a repeated field, the last one counts.
-    let note = Lease { remaining_seconds: seconds.cast_signed(), ..Lease::default() };
+    let note = Lease { noted_seconds: seconds.cast_signed(), ..Lease::default() };
     [lease, &note.encode_to_vec()].concat()
 }
 
@@ -77,8 +80,9 @@ pub(crate) fn decode_lease(
     value: Bytes,
     granted_at: Index,
 ) -> Result<(LeaseId, LeaseTerms), DecodeError> {
-    let Lease { id, ttl_seconds, remaining_seconds } = parse(value)?;
-    let remaining_seconds = remaining_seconds.max(0);
+    let Lease { id, ttl_seconds, remaining_seconds, noted_seconds } = parse(value)?;
+    let remaining_seconds =
+        if noted_seconds > 0 { noted_seconds } else { remaining_seconds.max(0) };
     Ok((LeaseId(id), LeaseTerms { ttl_seconds, granted_at, remaining_seconds }))
 }
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kvd_client::proto::migration::{ImportRequest, Revision};
 use tokio::time::{Instant, sleep};
 
 use super::change::no_change;
@@ -107,18 +108,28 @@ async fn write_rate(old: &Side) -> Result<u128, Failure> {
     Ok(per_second(u128::try_from(revisions).unwrap_or(0), begun))
 }
 
-/// Revisions a second that the new cluster takes, estimated by transactions that change nothing.
+/// Revisions a second that the new cluster takes, estimated by entries that change nothing.
 async fn copy_rate(new: Option<&Side>) -> Result<Option<u128>, Failure> {
     let Some(new) = new else { return Ok(None) };
+    let imports = new.imports().await?;
     // kvd keeps the order of a whole round, of which half counts because real changes cost more. etcd may keep none.
-    let (window, counted) = match new.exactly_once().await? {
-        Some(_) => (round::CHANGES_MAX, round::CHANGES_MAX / 2),
-        None => (1, 1),
+    let window = match new.exactly_once().await? {
+        Some(_) if imports => round::IMPORTED_MAX,
+        Some(_) => round::CHANGES_MAX,
+        None => 1,
     };
-    let (begun, mut done) = (Instant::now(), 0);
+    let (begun, mut done, counted) = (Instant::now(), 0, window.div_ceil(2));
     while begun.elapsed() < SAMPLE {
+        let fates = if imports {
+            // It has this revision already, so each entry is refused.
+            let revisions = vec![Revision { revision: 1, ..Revision::default() }; window];
+            let refused = new.import(ImportRequest { revisions, leases: Vec::new() }).await;
+            vec![Fate::of(refused.map(|reply| reply.header))]
+        } else {
+            round::send(&new.client, vec![no_change(); window]).await
+        };
         let mut is_answered = true;
-        for fate in round::send(&new.client, vec![no_change(); window]).await {
+        for fate in fates {
             match fate {
                 Fate::Refused(error) => return Err(new.failure(error)),
                 Fate::Unknown => is_answered = false,

@@ -381,7 +381,8 @@ pub(super) async fn hash(
 ) -> Result<HashKvResponse, Error> {
     // At the revision of its last compaction, etcd refuses, or gives the hash from before that compaction. If that is its
     // newest revision, the number zero avoids both.
-    if revision_of(client.status(endpoint).await?.header.as_ref()) == revision {
+    if revision_of(client.with_timeout(STATUS).status(endpoint).await?.header.as_ref()) == revision
+    {
         let newest = client.hash_kv(endpoint, 0).await?;
         if revision_of(newest.header.as_ref()) == revision {
             return Ok(newest);

@@ -5,6 +5,9 @@
 
 use super::{JUMP, Moment, PART_INTERVAL, PRECISION, Recorded};
 
+/// The revisions that a restore skips by default.
+const BUMP: i64 = 1_000_000_000;
+
 /// Only the history before or after `found`, of the same cluster, is no rival.
 pub(super) fn may_be_meant(other: &dyn Recorded, found: &dyn Recorded, moment: Moment) -> bool {
     let Some(((revisions, times), (found_revisions, found_times))) =
@@ -15,10 +18,11 @@ pub(super) fn may_be_meant(other: &dyn Recorded, found: &dyn Recorded, moment: M
     let is_later = times.start() > found_times.start();
     let (earlier, later) =
         if is_later { (&found_revisions, &revisions) } else { (&revisions, &found_revisions) };
-    // A restore at other addresses changes the cluster's id.
     let is_restored = *later.start() > earlier.end().saturating_add_unsigned(JUMP);
+    // A restore at other addresses changes the cluster's id. Then only the revision at which it began shows its origin.
+    let is_continued = earlier.contains(&later.start().saturating_sub(BUMP));
     let has_other_id = other.cluster().zip(found.cluster()).is_some_and(|(one, two)| one != two);
-    if has_other_id && !is_restored {
+    if has_other_id && !is_continued {
         return true;
     }
     // A history that only waits for its next part has not ended.

@@ -209,8 +209,10 @@ fn a_moment_that_production_has_not_stored_is_not_taken_from_another_cluster() {
 #[test]
 fn the_histories_of_one_cluster_serve_their_moments() {
     let (earlier, jump) = ((7, [1, 50], [100, 200]), 1_000_000_000);
+    let stranger = (8, [jump + 60, jump + 69], [203, 400]);
+    assert_eq!(taken([earlier, stranger], Moment::Time(at(205))), None);
     // Forced, restored, and restored at other addresses.
-    for (cluster, first) in [(7, 51), (7, jump), (8, jump)] {
+    for (cluster, first) in [(7, 51), (7, jump + 60), (8, jump + 50)] {
         let both = [earlier, (cluster, [first, first + 9], [300, 400])];
         let moments = [Moment::Revision(20), Moment::Time(at(150))];
         assert_eq!(moments.map(|moment| taken(both, moment)), [Some(0); 2]);
