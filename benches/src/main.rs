@@ -8,6 +8,7 @@ mod bulk;
 mod ceilings;
 mod compaction;
 mod connection;
+mod density;
 mod distance;
 mod drive;
 mod encryption;
@@ -23,6 +24,7 @@ mod lease_expiry;
 mod lease_memory;
 mod leases;
 mod logins;
+mod losses;
 mod machine;
 mod objects;
 mod pace;
@@ -103,6 +105,10 @@ enum Command {
     Greedy(greedy::GreedyArguments),
     /// Failures and latency of writes while one member has a sick disk or peer port.
     Sick(sick::SickArguments),
+    /// CPU time, memory, disk and latency of many clusters, each with an idle control plane.
+    Density(density::DensityArguments),
+    /// Compares a build with an earlier one in the main loads, and fails if one has become slower.
+    Losses(losses::LossesArguments),
     /// Table of figures for the project's README, from the results in the repository.
     Summary(summary::SummaryArguments),
     /// Answers every request at once; `run` starts it to measure the floor.
@@ -193,6 +199,8 @@ async fn execute(command: Command) -> Result<()> {
         Command::Objects(arguments) => Box::pin(objects::run(arguments)).await,
         Command::Greedy(arguments) => Box::pin(greedy::run(arguments)).await,
         Command::Sick(arguments) => Box::pin(sick::run(arguments)).await,
+        Command::Density(arguments) => Box::pin(density::run(arguments)).await,
+        Command::Losses(arguments) => Box::pin(losses::run(arguments)).await,
         Command::Summary(arguments) => summary::summarize(&arguments),
         Command::FloorServer { listen, value_bytes } => {
             floor::serve(listen, value_bytes).await.context("the floor server")

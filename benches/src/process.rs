@@ -50,6 +50,12 @@ impl Usage {
     }
 }
 
+/// The memory of a process, in which a page that it shares with others counts in part.
+pub(crate) fn proportional_bytes(pid: u32) -> Result<u64> {
+    let sums = fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
+    Ok(field(&sums, "Pss:").context("/proc/PID/smaps_rollup in an unknown form")? * 1024)
+}
+
 /// Processor time of one thread.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ThreadUsage {

@@ -64,6 +64,11 @@ impl Target {
         self.kind == Kind::Store
     }
 
+    /// The same program with all connections encrypted.
+    pub(crate) fn encrypted(&self) -> Self {
+        Self { kind: Kind::EncryptedStore, ..self.clone() }
+    }
+
     /// The floor server, which answers without doing anything.
     pub(crate) fn floor(value_bytes: usize) -> Result<Self> {
         let program = std::env::current_exe().context("the path of kvbench")?;

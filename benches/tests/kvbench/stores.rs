@@ -133,3 +133,16 @@ fn the_memory_of_each_member_is_taken() -> Result<()> {
     assert!(members.iter().all(|bytes| bytes.as_u64() > Some(1_000_000)), "{row}");
     Ok(())
 }
+
+#[test]
+fn each_of_several_clusters_serves_its_control_plane() -> Result<()> {
+    let target = target()?.replace("=store=", "=store=tls:");
+    let report = report("density --clusters=2 --members=1 --seconds=1", &[target])?;
+    let row = &rows(&report, 1)[0];
+    assert_eq!((&row["writes"]["count"], &row["errors"]), (&3.into(), &0.into()), "{row}");
+    assert!(
+        row["proportional_bytes"].as_f64() > Some(1e6) && row["disk_bytes"].as_f64() > Some(230e3),
+        "{row}"
+    );
+    Ok(())
+}

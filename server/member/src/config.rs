@@ -116,6 +116,8 @@ pub struct World {
     pub checkpoint_delay: SyncDelay,
     /// For how long a simulated process is paused from now on.
     pub pause: SyncDelay,
+    /// The time since 1970. It only decides when ticks fall, so a wrong one does no harm.
+    pub time_of_day: fn() -> Duration,
     /// The notes for the member's next start.
     pub markers: MarkerFiles,
     /// The checkpoint stores.

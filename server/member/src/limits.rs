@@ -279,6 +279,10 @@ pub(crate) const ROLELESS_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 /// their client.
 pub(crate) const WATCH_STREAM_BYTES_MAX: usize = 1 << 20;
 
+/// Bytes up to which revisions that wait for the same watch become one response: a frame of HTTP/2, which a stream
+/// copies anyway.
+pub(crate) const WATCH_RESPONSE_JOINED_BYTES_MAX: usize = 16 << 10;
+
 /// Bytes that may wait in a watch stream however much waits in the others.
 pub(crate) const WATCH_STREAM_BYTES_MIN: usize = 16 << 10;
 
@@ -308,5 +312,9 @@ pub(crate) const CATCH_UP_OFFER_BYTES: usize = WATCH_STREAM_BYTES_MAX / 2 - (1 <
 /// wait.
 pub(crate) const CATCH_UP_NEAR: i64 = 256;
 
-/// Deliveries to watchers after which other tasks get their turn, because thousands at once would delay requests.
-pub(crate) const DELIVERIES_PER_TURN: usize = 1000;
+/// Bytes of events after which the hub gives other tasks their turn, before it has filled the queue of a stream.
+pub(crate) const HUB_TURN_BYTES: usize = WATCH_STREAM_BYTES_MAX / 4;
+
+/// A delivery to a watcher counts as so many of those bytes. It takes a hundredth of the time of the stream's write, so
+/// a short turn would only make streams write more often.
+pub(crate) const DELIVERY_BYTES: usize = 16;

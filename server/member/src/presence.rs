@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kvd_core::ids::ClusterId;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -28,6 +29,8 @@ pub(crate) struct Presence(Arc<Pulses>);
 
 struct Pulses {
     since: Instant,
+    /// The milliseconds that the clock of ticks showed at `since`.
+    phase: AtomicU64,
     /// When the next pulse is due, in milliseconds after `since`.
     due: AtomicU64,
     /// The same at the last time at which the member was sure that it belongs to its cluster.
@@ -43,6 +46,7 @@ impl Presence {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Pulses {
             since: Instant::now(),
+            phase: AtomicU64::new(0),
             due: AtomicU64::new(NEVER),
             confirmed: AtomicU64::new(NEVER),
             pauses: Mutex::default(),
@@ -51,10 +55,18 @@ impl Presence {
         }))
     }
 
+    /// Sets the clock of ticks. The members of a cluster then tick together as far as their times of day agree, so a
+    /// member wakes once for its own calls and for those of the others. Clusters on one machine tick at different times.
+    pub(crate) fn align(&self, time_of_day: Duration, cluster: ClusterId) {
+        let now = millis(time_of_day) + cluster.0 % u64::from(u32::MAX);
+        self.0.phase.store(now.saturating_sub(self.millis(Instant::now())), Ordering::Relaxed);
+    }
+
     /// The next multiple of this interval. Tasks that wait for it share one wake-up of their thread.
     pub(crate) fn next_tick(&self, interval: Duration) -> Instant {
         let (now, interval) = (self.millis(Instant::now()), millis(interval).max(1));
-        self.0.since + Duration::from_millis(now - now % interval + interval)
+        let past = (now + self.0.phase.load(Ordering::Relaxed)) % interval;
+        self.0.since + Duration::from_millis(now + interval - past)
     }
 
     /// Records that the process runs now, and will at `next`. Returns whether it was frozen. A pulse that is late by
@@ -194,6 +206,20 @@ mod tests {
         presence.pulse(Instant::now() + STANDSTILL / 10, Duration::ZERO);
         presence.confirm();
         presence
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn members_tick_together_whenever_they_started() {
+        let (day, tick, begun) = (Duration::from_secs(86_400), STANDSTILL / 4, Instant::now());
+        let start = async |cluster| {
+            advance(Duration::from_millis(37)).await;
+            let presence = Presence::new();
+            presence.align(day + begun.elapsed(), ClusterId(cluster));
+            presence
+        };
+        let started = [start(5).await, start(5).await, start(6).await];
+        let [first, second, stranger] = started.map(|presence| presence.next_tick(tick));
+        assert!(first == second && first != stranger);
     }
 
     #[tokio::test(start_paused = true)]

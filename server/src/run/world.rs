@@ -5,7 +5,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use kvd_config::Config;
@@ -127,6 +127,7 @@ pub(super) async fn open_world(
         sync_delay: Arc::new(|| Duration::ZERO),
         checkpoint_delay: Arc::new(|| Duration::ZERO),
         pause: Arc::new(|| Duration::ZERO),
+        time_of_day: || UNIX_EPOCH.elapsed().unwrap_or_default(),
         markers,
         stores: Arc::new(stores),
         memory,

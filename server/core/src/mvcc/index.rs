@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use thin_vec::ThinVec;
 
-use super::tree::{Live, Tree};
+use super::tree::{Counted, Live, Tree};
 use crate::ids::{ChangeId, LeaseId, Revision};
-use crate::limits::TOMBSTONE_BYTES;
+use crate::limits::{INDEX_PAGE_KEYS, TOMBSTONE_BYTES};
 use crate::meter;
 use crate::mutants::{Mutant, active};
 use crate::outcome::Fatal;
@@ -194,6 +194,12 @@ impl Live for KeyEntry {
     fn is_live(&self) -> bool {
         !self.newest.is_tombstone()
     }
+
+    /// The revision that has created or deleted the key.
+    fn since(&self) -> u64 {
+        let since = if self.is_live() { self.latest().create } else { self.newest.main() };
+        since.0.cast_unsigned()
+    }
 }
 
 /// The index over all keys.
@@ -269,17 +275,26 @@ impl KeyIndex {
         (moment.revision, moment.changes) >= (self.newest, u32::MAX)
     }
 
-    /// The number of keys in the range that are live at that moment, if it is known without visiting them: at the
-    /// latest revision only.
-    pub(crate) fn live_count(&self, range: &KeyRange, moment: Moment) -> Option<u64> {
-        if !self.is_newest(moment) {
-            return None;
-        }
+    /// One step of counting the keys of a range, after `after`, that are live at that moment. It visits only the neighbours
+    /// of the range's ends, and of keys that were created or deleted later.
+    pub(crate) fn live_count(
+        &self,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        moment: Moment,
+    ) -> Counted {
         if range.is_empty() {
-            return Some(0);
+            return Counted::default();
         }
-        let (start, end) = bounds(range, None);
-        Some(self.keys.live_between(start, end))
+        let whole = moment.revision.0 - i64::from(moment.changes < u32::MAX);
+        let was_live = |entry: &KeyEntry| entry.at(moment).is_some_and(|it| !it.is_tombstone());
+        let counted = self.keys.count(
+            bounds(range, after),
+            (whole.max(0).cast_unsigned(), was_live),
+            INDEX_PAGE_KEYS,
+        );
+        meter::visited(counted.visited);
+        counted
     }
 
     /// Updates the position of a change within its block. Returns false if the key doesn't have that change.

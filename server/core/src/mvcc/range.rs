@@ -198,12 +198,15 @@ impl Reader<'_> {
         count: Count,
         mut visit: impl FnMut(LiveKey) -> Step,
     ) -> Result<i64, ReadError> {
+        let is_whole = query.limit.is_none() && !query.count_only;
         let known = match (count, &query.range) {
             // Finding the key already counts it.
             (Count::Visited, _) | (_, KeyRange::Key(_)) => None,
-            (Count::Range, range) => self.shared.read().index.live_count(range, at),
+            // So does a visit of all keys.
+            (Count::Range, _) if is_whole && !self.shared.read().index.is_newest(at) => None,
+            (Count::Range, range) => Some(self.count(range, at)?),
         };
-        if query.limit.is_none() && !query.count_only {
+        if is_whole {
             self.charge(Meter::expect, known.unwrap_or(0))?;
         }
         let counts_all = known.is_none() && count == Count::Range;
@@ -219,6 +222,18 @@ impl Reader<'_> {
             })?;
         }
         Ok(known.unwrap_or(visited).cast_signed())
+    }
+
+    fn count(&self, range: &KeyRange, at: Moment) -> Result<u64, ReadError> {
+        let (mut live, mut after) = (0, None);
+        loop {
+            let step = self.shared.read().index.live_count(range, after.as_deref(), at);
+            (live, after) = (live + step.live, step.after);
+            if after.is_none() {
+                return Ok(live);
+            }
+            self.looked_at(step.visited)?;
+        }
     }
 
     /// Whether a key passes a filter.

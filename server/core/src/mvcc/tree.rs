@@ -8,18 +8,23 @@
 //!   leaf    a b c   k m p  t x z    entries in order
 //! ```
 //!
+//! Each child also knows a time since which none of its entries has become live or ceased to be. So a count at an earlier
+//! time visits only the leaves in which that has happened.
+//!
 //! A B+tree without parent links: a change goes down from the root, and returns the difference in live entries on the
 //! way up. Its invariants, which [`Tree::check`] verifies: all leaves have the same depth; every node except the root
 //! has a quarter of `MAX` to `MAX` items; a child's `low` is above all keys of the children before it, and not above
 //! any of its own; `live` is the number of live entries. The value's type decides whether an entry is live.
 
 mod check;
+mod count;
 mod items;
 mod iter;
 
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub(crate) use self::count::Counted;
 use self::items::{Items, Keyed};
 pub(crate) use self::iter::Iter;
 
@@ -31,6 +36,9 @@ const NODE_MAX: usize = 56;
 pub(crate) trait Live {
     /// Whether the tree counts the entry.
     fn is_live(&self) -> bool;
+
+    /// The time since which that has not changed.
+    fn since(&self) -> u64;
 }
 
 /// See the module. Tests use smaller nodes to get deeper trees.
@@ -49,6 +57,8 @@ enum Node<V, const MAX: usize> {
 struct Child<V, const MAX: usize> {
     low: Arc<[u8]>,
     live: u64,
+    /// No entry below has a later [`Live::since`].
+    since: u64,
     node: Node<V, MAX>,
 }
 
@@ -71,6 +81,8 @@ impl<V, const MAX: usize> Keyed for Child<V, MAX> {
 struct Inserted<V, R, const MAX: usize> {
     /// Difference in live entries.
     live: i64,
+    /// The entry's [`Live::since`].
+    since: u64,
     /// The new right neighbour, if the node was split.
     split: Option<Box<Child<V, MAX>>>,
     /// The result of `merge`, if the key already had an entry.
@@ -115,7 +127,7 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
 
     /// Changes the entry of that key, if there is one.
     pub(crate) fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut V) -> R) -> Option<R> {
-        self.root.update(key, change).map(|(result, _)| result)
+        self.root.update(key, change).map(|(result, ..)| result)
     }
 
     /// Removes the entry of that key.
@@ -157,40 +169,6 @@ impl<V: Live, const MAX: usize> Tree<V, MAX> {
             }
         }
     }
-
-    /// Number of live entries between two bounds.
-    pub(crate) fn live_between(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> u64 {
-        let before_start = match start {
-            Bound::Included(key) => self.live_before(key, false),
-            Bound::Excluded(key) => self.live_before(key, true),
-            Bound::Unbounded => 0,
-        };
-        let before_end = match end {
-            Bound::Included(key) => self.live_before(key, true),
-            Bound::Excluded(key) => self.live_before(key, false),
-            Bound::Unbounded => self.root.live(),
-        };
-        before_end.saturating_sub(before_start)
-    }
-
-    /// Number of live entries before a key, with or without the key itself.
-    fn live_before(&self, key: &[u8], included: bool) -> u64 {
-        let mut live = 0;
-        let mut node = &self.root;
-        loop {
-            match node {
-                Node::Inner(children) => {
-                    let at = holder(children, key);
-                    live += children[..at].iter().map(|child| child.live).sum::<u64>();
-                    node = &children[at].node;
-                }
-                Node::Leaf(entries) => {
-                    let end = entries.before(key, included);
-                    return live + live_entries(&entries[..end]);
-                }
-            }
-        }
-    }
 }
 
 impl<V: Live, const MAX: usize> Node<V, MAX> {
@@ -214,12 +192,12 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
                     let was_live = entry.is_live();
                     let merged = Some(merge(entry, value));
                     let live = live_difference(was_live, entry.is_live());
-                    Inserted { live, split: None, merged }
+                    Inserted { live, since: entry.since(), split: None, merged }
                 }
                 Err(at) => {
-                    let live = i64::from(value.is_live());
+                    let (live, since) = (i64::from(value.is_live()), value.since());
                     let split = Self::place(entries, at, (Arc::from(key), value), Self::Leaf);
-                    Inserted { live, split, merged: None }
+                    Inserted { live, since, split, merged: None }
                 }
             },
             Self::Inner(children) => {
@@ -227,6 +205,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
                 let child = &mut children[at];
                 let mut inserted = child.node.insert(key, value, merge);
                 child.live = child.live.wrapping_add_signed(inserted.live);
+                child.since = child.since.max(inserted.since);
                 if at == 0 && key < child.low.as_ref() {
                     child.low = Arc::clone(child.node.low());
                     children.read_keys();
@@ -266,22 +245,23 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
         Some(Box::new(node(right).into_child()))
     }
 
-    /// Changes an entry; returns the result of `change` and the difference in live entries.
-    fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut V) -> R) -> Option<(R, i64)> {
+    /// Changes an entry; returns the result of `change`, the difference in live entries, and the entry's time.
+    fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut V) -> R) -> Option<(R, i64, u64)> {
         match self {
             Self::Leaf(entries) => {
                 let at = entries.position(key).ok()?;
                 let value = &mut entries[at].1;
                 let was_live = value.is_live();
                 let result = change(value);
-                Some((result, live_difference(was_live, value.is_live())))
+                Some((result, live_difference(was_live, value.is_live()), value.since()))
             }
             Self::Inner(children) => {
                 let at = holder(children, key);
                 let child = &mut children[at];
-                let (result, difference) = child.node.update(key, change)?;
+                let (result, difference, since) = child.node.update(key, change)?;
                 child.live = child.live.wrapping_add_signed(difference);
-                Some((result, difference))
+                child.since = child.since.max(since);
+                Some((result, difference, since))
             }
         }
     }
@@ -323,7 +303,7 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
     }
 
     fn into_child(self) -> Child<V, MAX> {
-        Child { low: Arc::clone(self.low()), live: self.live(), node: self }
+        Child { low: Arc::clone(self.low()), live: self.live(), since: self.since(), node: self }
     }
 
     /// The lowest key; the node must not be empty.
@@ -339,6 +319,14 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
             Self::Leaf(entries) => entries.len(),
             Self::Inner(children) => children.len(),
         }
+    }
+
+    fn since(&self) -> u64 {
+        let since = match self {
+            Self::Leaf(entries) => entries.iter().map(|(_, value)| value.since()).max(),
+            Self::Inner(children) => children.iter().map(|child| child.since).max(),
+        };
+        since.unwrap_or(0)
     }
 
     fn live(&self) -> u64 {
@@ -369,6 +357,7 @@ fn mend<V: Live, const MAX: usize>(children: &mut Children<V, MAX>, at: usize) {
     let right = children.remove(left + 1);
     let child = &mut children[left];
     child.live += right.live;
+    child.since = child.since.max(right.since);
     child.node.append(right.node);
     if child.node.len() > MAX {
         let right = child.node.split_off(child.node.len() / 2).into_child();

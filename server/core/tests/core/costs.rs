@@ -347,3 +347,32 @@ proptest::proptest! {
         }
     }
 }
+
+/// Kubernetes reads all pages of a list at the revision of the first.
+#[test]
+fn a_page_of_an_earlier_revision_costs_its_own_length() {
+    let mut state = State::open(Arc::new(MemStore::new()), Options::DEFAULT).unwrap();
+    let mut apply = |command| {
+        let entry = common::entry(state.applied().index.0 + 1, command);
+        state.apply(&entry, false).unwrap().revision
+    };
+    let plain = |number| Command::Put(Put { lease: LeaseId(0), ..put(key("k", number)) });
+    let revision = (0..20_000).map(|number| apply(plain(number))).max();
+    for number in (0..20_000).step_by(7) {
+        apply(plain(number));
+    }
+    apply(plain(20_000));
+    apply(Command::DeleteRange(DeleteRange {
+        range: KeyRange::Key(key("k", 9_000)),
+        prev_kv: false,
+    }));
+    let page = RangeQuery {
+        revision,
+        limit: Some(10),
+        ..RangeQuery::latest(KeyRange::From(key("k", 50)))
+    };
+    let (view, before) = (state.publish(), VISITS.get());
+    let answer = view.range(&page, Access::Disk).unwrap().unwrap();
+    assert_eq!((answer.count, answer.kvs.len(), answer.more), (19_950, 10, true));
+    assert!(VISITS.get() - before < 300, "{} keys were visited", VISITS.get() - before);
+}

@@ -210,12 +210,11 @@ fn a_long_read_is_a_miss_until_it_may_take_its_time() {
     let all = RangeQuery::latest(KeyRange::all());
     let page = RangeQuery { limit: Some(10), ..all.clone() };
     let count = RangeQuery { count_only: true, ..all.clone() };
-    for quick in [&page, &count] {
+    let page_of_before = RangeQuery { revision: Some(before), ..page.clone() };
+    for quick in [&page, &count, &page_of_before] {
         assert!(view.range(quick, Access::Memory).is_ok(), "{quick:?}");
     }
-    // Only at the latest revision can keys be counted without visiting each.
-    let page_of_before = RangeQuery { revision: Some(before), ..page };
-    for long in [&all, &RangeQuery { keys_only: true, ..all.clone() }, &page_of_before] {
+    for long in [&all, &RangeQuery { keys_only: true, ..all.clone() }] {
         assert!(matches!(view.range(long, Access::Memory), Err(ReadError::Miss)), "{long:?}");
         assert_eq!(read(&view, long).count, read(&view, &count).count);
     }

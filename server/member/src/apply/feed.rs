@@ -38,11 +38,15 @@ pub(crate) struct Changes {
     bytes: usize,
 }
 
+/// The memory that an event takes.
+pub(crate) fn event_bytes(event: &Event) -> usize {
+    EVENT_OVERHEAD + event.kv.key.len() + event.kv.value.len()
+}
+
 impl Changes {
     /// Changes with the View that was published before them.
     pub(crate) fn new(revisions: Vec<Vec<Event>>, before: View) -> Self {
-        let size = |event: &Event| EVENT_OVERHEAD + event.kv.key.len() + event.kv.value.len();
-        let bytes = revisions.iter().flatten().map(size).sum();
+        let bytes = revisions.iter().flatten().map(event_bytes).sum();
         Self { revisions, before, at: Instant::now(), bytes }
     }
 }

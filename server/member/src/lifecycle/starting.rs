@@ -81,6 +81,7 @@ pub fn open(
     let own = Identity { cluster_id: ids.cluster_id, member_id: ids.member_id, incarnation };
     let peers =
         Peers::new(own, config.peer_urls.clone(), world.dialer.clone(), world.meters.peers.clone());
+    peers.presence().align((world.time_of_day)(), ids.cluster_id);
     let health =
         Health::new(Arc::clone(&world.volume), config.limits.timing(), peers.presence().clone());
     let log = match facts.unopened.take() {

@@ -84,8 +84,8 @@ struct Beats {
     /// When a quorum first responded. That heartbeat is old by then, because it waited for new connections.
     confirmed_at: Option<Instant>,
     next: Instant,
-    /// The last entry, and when it was first seen.
-    written: (Index, Instant),
+    /// The last entry at the time of the last heartbeat.
+    written: Index,
 }
 
 impl Leads {
@@ -165,7 +165,7 @@ impl Raft {
                 elected_at: now,
                 confirmed_at: None,
                 next: now,
-                written: (Index(0), now),
+                written: Index(0),
             };
             let beats = beats.get_or_insert(first);
             return (self.lead_on(beats, acknowledged), beats.next);
@@ -210,11 +210,8 @@ impl Raft {
             None => presence.ran_since(beats.elected_at) > timing.confirmation(),
         };
         if now >= beats.next {
-            if self.last() != beats.written.0 {
-                beats.written = (self.last(), now);
-            }
             // An idle leader has nothing to tell but that it runs. Wake-ups are most of an idle member's cost.
-            let is_idle = now - beats.written.1 > timing.election;
+            let is_idle = std::mem::replace(&mut beats.written, self.last()) == beats.written;
             let interval = if is_idle { timing.tick() } else { Duration::ZERO };
             beats.next = presence.next_tick(interval.max(timing.heartbeat));
             if is_lost { self.step_down(beats.leadership) } else { self.send_heartbeat() }

@@ -45,6 +45,12 @@ impl Batch {
         })
     }
 
+    /// A small batch with so many bytes, which its only stream copies at once.
+    pub(super) fn of_one_stream(events: Vec<Bytes>, bytes: usize) -> Arc<Self> {
+        let (events, share) = (events.into(), OnceLock::new());
+        Arc::new(Self { events, joined: None, bytes, share, _shared: None })
+    }
+
     /// Keeps a share that was taken before the batch was read, if it is large enough.
     pub(super) fn take_over(&self, mut share: Share) {
         if share.bytes() >= self.bytes as u64 {

@@ -37,10 +37,10 @@ use self::catch_up::Manner;
 use self::hub::{Delivering, Delivery, Found, Hub, ScanResult};
 use self::outbox::Waiting;
 use crate::apply::Published;
-use crate::apply::feed::{Changes, Feed};
+use crate::apply::feed::{Changes, Feed, event_bytes};
 use crate::budget::{Budget, Budgets};
 use crate::damage::Damage;
-use crate::limits::{CATCH_UP_OFFER_BYTES, DELIVERIES_PER_TURN, WATCH_STREAM_BYTES_MIN};
+use crate::limits::{CATCH_UP_OFFER_BYTES, DELIVERY_BYTES, HUB_TURN_BYTES, WATCH_STREAM_BYTES_MIN};
 use crate::threads::ReaderPool;
 
 pub use self::batch::Batch;
@@ -116,6 +116,7 @@ impl Watches {
 
     /// Delivers the applier's events to live watchers.
     pub(crate) async fn follow(self: Arc<Self>) -> Result<(), Fatal> {
+        let mut turn_bytes = 0;
         loop {
             let slice = self.feed.next().await;
             let visible = self.judged_view(&mut self.hub()).at().index;
@@ -126,10 +127,8 @@ impl Watches {
                         is_visible || active(Mutant::EventBeforeApply),
                         "an event would be sent before its write can be read on this member"
                     );
-                    self.deliver(changes).await?;
+                    self.deliver(changes, &mut turn_bytes).await?;
                     self.hub().reached(slice.revision);
-                    // If the feed is never empty, other tasks must get their turn too.
-                    tokio::task::yield_now().await;
                 }
                 None => self.hub().gap(slice.revision),
             }
@@ -137,8 +136,8 @@ impl Watches {
         }
     }
 
-    /// Delivers the events of a slice, a revision at a time.
-    async fn deliver(&self, changes: Changes) -> Result<(), Fatal> {
+    /// Delivers the events of a slice, a revision at a time. `turn_bytes` counts the work since other tasks had a turn.
+    async fn deliver(&self, changes: Changes, turn_bytes: &mut usize) -> Result<(), Fatal> {
         let Changes { revisions, before, at, .. } = changes;
         let ends = revisions.iter().scan(0, |end, events| {
             *end += events.len();
@@ -154,7 +153,7 @@ impl Watches {
             events.collect()
         };
         self.look_up(&mut delivering, &before, wanted).await?;
-        let (mut start, mut since_turn) = (0, 0);
+        let mut start = 0;
         for end in ends {
             // A watch that was created meanwhile may want previous values that were not looked up.
             let delivered = loop {
@@ -166,11 +165,12 @@ impl Watches {
                     }
                 }
             };
+            let bytes: usize = (start..end).map(|at| event_bytes(delivering.event(at))).sum();
+            *turn_bytes += bytes + delivered * DELIVERY_BYTES;
             start = end;
-            since_turn += delivered;
             self.meters.events.inc_by(delivered as u64);
-            if since_turn >= DELIVERIES_PER_TURN {
-                since_turn = 0;
+            if *turn_bytes >= HUB_TURN_BYTES {
+                *turn_bytes = 0;
                 self.tell();
                 tokio::task::yield_now().await;
             }

@@ -14,7 +14,10 @@ use super::batch::Batch;
 use super::large::LargeEvents;
 use super::request::WatchId;
 use crate::error::Unavailable;
-use crate::limits::{WATCH_ANSWERS_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_BYTES_MIN};
+use crate::limits::{
+    WATCH_ANSWERS_MAX, WATCH_RESPONSE_JOINED_BYTES_MAX, WATCH_STREAM_BYTES_MAX,
+    WATCH_STREAM_BYTES_MIN,
+};
 use crate::memory::{Memory, Use};
 
 /// Bytes that a message counts besides its events.
@@ -263,8 +266,8 @@ impl Outbox {
             }
             return Poll::Pending;
         };
-        queue.bytes -= message.bytes();
-        self.waiting.remove(&message);
+        self.release(&mut queue, &message);
+        let message = self.with_later_events(&mut queue, message);
         if message.is_answer() {
             queue.answers = queue.answers.saturating_sub(1);
             self.room.notify_one();
@@ -272,6 +275,47 @@ impl Outbox {
         let has_room = queue.starved && queue.bytes <= WATCH_STREAM_BYTES_MAX / 2;
         queue.starved &= !has_room;
         Poll::Ready(Taken::Next(message, has_room))
+    }
+
+    /// Adds the next small revisions of the same watch to a message, if they wait already. Each response costs the client,
+    /// and this member, more than an event does.
+    fn with_later_events(&self, queue: &mut Queue, first: Queued) -> Queued {
+        let Queued::Message(Message::Events {
+            id,
+            mut revision,
+            batch,
+            framing: framing @ Framing::Whole { .. },
+        }) = first
+        else {
+            return first;
+        };
+        let (mut events, mut bytes) = (Vec::new(), batch.bytes);
+        while let Some(Queued::Message(Message::Events {
+            id: next,
+            revision: later,
+            batch: more,
+            framing: Framing::Whole { .. },
+        })) = queue.messages.front()
+            && *next == id
+            && bytes + more.bytes <= WATCH_RESPONSE_JOINED_BYTES_MAX
+            && more.joined.is_none()
+        {
+            if events.is_empty() {
+                events.extend_from_slice(&batch.events);
+            }
+            events.extend_from_slice(&more.events);
+            (revision, bytes) = (revision.max(*later), bytes + more.bytes);
+            if let Some(taken) = queue.messages.pop_front() {
+                self.release(queue, &taken);
+            }
+        }
+        let batch = if events.is_empty() { batch } else { Batch::of_one_stream(events, bytes) };
+        Message::Events { id, revision, batch, framing }.into()
+    }
+
+    fn release(&self, queue: &mut Queue, message: &Queued) {
+        queue.bytes -= message.bytes();
+        self.waiting.remove(message);
     }
 
     fn fits(&self, queue: &Queue, bytes: usize) -> bool {
@@ -305,5 +349,40 @@ fn wake(mut queue: MutexGuard<'_, Queue>) {
     drop(queue);
     if let Some(reader) = reader {
         reader.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_revisions_of_one_watch_become_one_response() {
+        let waiting = Arc::new(Waiting::new(Memory::ample()));
+        let outbox = Outbox::new(Arc::clone(&waiting), None);
+        let large = WATCH_RESPONSE_JOINED_BYTES_MAX;
+        for (revision, (id, bytes)) in
+            (2..).zip([(0, 9), (0, 9), (0, 9), (1, 9), (0, 9), (0, large)])
+        {
+            let (batch, framing) =
+                (Batch::new(vec![vec![0; bytes].into()]), Framing::Whole { may_fragment: false });
+            assert!(outbox.offer(Message::Events {
+                id: WatchId(id),
+                revision: Revision(revision),
+                batch,
+                framing
+            }));
+        }
+        let sent = std::iter::from_fn(|| {
+            match outbox.poll_next(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(Taken::Next(
+                    Queued::Message(Message::Events { id, revision, batch, .. }),
+                    _,
+                )) => Some((id.0, revision.0, batch.events.len())),
+                _ => None,
+            }
+        });
+        assert_eq!(Vec::from_iter(sent), [(0, 4, 3), (1, 5, 1), (0, 6, 1), (0, 7, 1)]);
+        assert_eq!((waiting.events(), outbox.lock().bytes), (0, 0));
     }
 }

@@ -267,6 +267,7 @@ impl Machine {
             sync_delay: Arc::new(move || sync_delay(&slow)),
             checkpoint_delay: Arc::new(move || checkpoint_delay(&stalled)),
             pause: Arc::new(move || paused.state().paused_until.saturating_sub(now())),
+            time_of_day: now,
             markers: data_dir.markers(),
             stores: Arc::new(state.stores.clone()),
             memory: kvd_member::memory::Memory::ample(),

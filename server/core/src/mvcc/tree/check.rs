@@ -41,6 +41,10 @@ impl<V: Live, const MAX: usize> Node<V, MAX> {
                 for (at, child) in children.iter().enumerate() {
                     let (height, live) = child.node.check(false, Some(&child.low))?;
                     ensure(live == child.live, "a child's live entries are miscounted")?;
+                    ensure(
+                        child.node.since() <= child.since,
+                        "a child has changed after its time",
+                    )?;
                     let next = children.get(at + 1).map(|next| &next.low);
                     let ends = next.is_none_or(|next| child.node.last() < Some(next));
                     ensure(ends, "a key is not before the next child")?;

@@ -12,6 +12,22 @@ impl Live for u32 {
     fn is_live(&self) -> bool {
         self.is_multiple_of(2)
     }
+
+    fn since(&self) -> u64 {
+        u64::from(*self)
+    }
+}
+
+/// Entries that have changed later were live then if they are a multiple of three.
+fn live_at<const MAX: usize>(
+    tree: &Tree<u32, MAX>,
+    start: Bound<&[u8]>,
+    end: Bound<&[u8]>,
+    time: u64,
+) -> u64 {
+    let Counted { live, after, .. } =
+        tree.count((start, end), (time, |it: &u32| it.is_multiple_of(3)), 100);
+    live + after.map_or(0, |after| live_at(tree, Bound::Excluded(&after), end, time))
 }
 
 /// Steps on runs of neighbouring keys, so that nodes fill up, split, become empty and join.
@@ -108,8 +124,12 @@ fn take<const MAX: usize>(
         Step::Look { start, end } => {
             let (start, end) = (start.map(key), end.map(key));
             let (start, end) = (start.as_ref(), end.as_ref());
-            let live = map.iter().filter(|(key, value)| within(key, start, end) && value.is_live());
-            assert_eq!(tree.live_between(bytes(start), bytes(end)), live.count() as u64);
+            for time in [0, 1 << 28, u64::MAX] {
+                let was_live =
+                    |it: u32| it.is_multiple_of(if u64::from(it) <= time { 2 } else { 3 });
+                let live = map.iter().filter(|(key, it)| within(key, start, end) && was_live(**it));
+                assert_eq!(live_at(tree, bytes(start), bytes(end), time), live.count() as u64);
+            }
             let rest = map.iter().filter(|(key, _)| within(key, start, Bound::Unbounded));
             assert!(tree.iter_from(bytes(start)).eq(rest));
         }
@@ -144,7 +164,7 @@ proptest! {
     ) {
         let (mut tree, mut map) = (Tree::<u32, 16>::default(), BTreeMap::new());
         for (key, action) in steps {
-            let before = tree.live_between(Bound::Unbounded, Bound::Excluded(&key));
+            let before = live_at(&tree, Bound::Unbounded, Bound::Excluded(&key), u64::MAX);
             assert_eq!(before, map.range(..key.clone()).count() as u64);
             if action == 0 {
                 assert_eq!(tree.remove(&key), map.remove(&key));
@@ -179,5 +199,5 @@ fn an_emptied_tree_is_empty() {
     }
     tree.check().unwrap();
     assert!(tree.iter().next().is_none() && tree.get(&key(7)).is_none());
-    assert_eq!(tree.live_between(Bound::Unbounded, Bound::Unbounded), 0);
+    assert_eq!(live_at(&tree, Bound::Unbounded, Bound::Unbounded, u64::MAX), 0);
 }
