@@ -315,6 +315,6 @@ pub(crate) const CATCH_UP_NEAR: i64 = 256;
 /// Bytes of events after which the hub gives other tasks their turn, before it has filled the queue of a stream.
 pub(crate) const HUB_TURN_BYTES: usize = WATCH_STREAM_BYTES_MAX / 4;
 
-/// A delivery to a watcher counts as so many of those bytes. It takes a hundredth of the time of the stream's write, so
-/// a short turn would only make streams write more often.
+/// A delivery to a watcher counts as so many of those bytes. It is much cheaper than the stream's write, so a short
+/// turn would only make streams write more often.
 pub(crate) const DELIVERY_BYTES: usize = 16;

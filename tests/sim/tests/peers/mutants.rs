@@ -86,7 +86,7 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
     ("journal-not-continued", BACKUPS, "the log had all entries, but there is a gap"),
     ("journal-of-own-log", Scene("journal::a_leader_with_a_fresh_state_fetches_the_entries"), "the journal has a gap"),
     ("keep-alive-unconfirmed", Scene("leader::a_leader_that_is_cut_off_renews_no_lease"), "renewed without a quorum"),
-    ("last-part-skipped", BACKUPS, "snapshot.db#upload"),
+    ("last-part-skipped", BACKUPS, "/members-"),
     ("late-date-trusted", BACKUPS, " instead of "),
     ("leader-assumed", Scene("reads::a_leader_that_is_cut_off_answers_no_read"), "a leader answered a read without a quorum"),
     ("lost-without-asking", Scene("patterns::a_silent_member_may_have_the_last_copy"), "the last copy was given up"),
