@@ -14,7 +14,7 @@ mod log;
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -152,12 +152,20 @@ pub fn stop(members: Vec<Member>, patience: Duration) {
     }
 }
 
-/// Loopback addresses that are free now. All are held until the last one is found, so that they differ.
+/// Different loopback addresses that are free, and that the system gives nobody else for the next minute.
 pub fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
-    let listen = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    let listeners = (0..count).map(listen).collect::<io::Result<Vec<_>>>();
-    let listeners = listeners.context("looking for free ports")?;
-    Ok(listeners.iter().map(TcpListener::local_addr).collect::<io::Result<_>>()?)
+    (0..count).map(|_| reserve()).collect::<io::Result<_>>().context("looking for free ports")
+}
+
+/// The side that closes a connection first keeps its port in TIME_WAIT. The system does not choose such a port, but a
+/// server can bind it with SO_REUSEADDR, as it does after a restart.
+fn reserve() -> io::Result<SocketAddr> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let address = listener.local_addr()?;
+    let client = TcpStream::connect(address)?;
+    drop(listener.accept()?);
+    drop(client);
+    Ok(address)
 }
 
 /// A member that was started. Its process may have ended since.
@@ -362,10 +370,11 @@ mod tests {
     }
 
     #[test]
-    fn free_addresses_differ() {
-        let mut addresses = free_addresses(20).unwrap();
+    fn free_addresses_are_not_given_out_twice_and_can_be_bound() {
+        let mut addresses: Vec<_> = (0..500).flat_map(|_| free_addresses(1).unwrap()).collect();
         addresses.sort_unstable();
         addresses.dedup();
-        assert_eq!(addresses.len(), 20);
+        assert_eq!(addresses.len(), 500);
+        TcpListener::bind(addresses[0]).unwrap();
     }
 }

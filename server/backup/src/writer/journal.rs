@@ -46,9 +46,10 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
     async fn fill_gaps(&self, tenure: &Tenure) -> anyhow::Result<()> {
         let newest = || tenure.gaps.borrow().last().copied();
         // A gap that is filled would hide the mistakes that cause it.
-        let unfilled =
-            [Mutant::GapsStayOpen, Mutant::JournalNotContinued, Mutant::FailedPutAssumed];
-        while let Some((start, end)) = newest().filter(|_| !unfilled.into_iter().any(active)) {
+        let stays_open = active(Mutant::GapsStayOpen)
+            || active(Mutant::JournalNotContinued)
+            || active(Mutant::FailedPutAssumed);
+        while let Some((start, end)) = newest().filter(|_| !stays_open) {
             let mut first = part::head(start.at.hash);
             let last = self.encode(&start, start.at.index, end.at.index, &mut first).await?;
             // Logs lose their oldest entries first, so earlier gaps cannot be filled either.
