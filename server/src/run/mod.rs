@@ -137,9 +137,11 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     ending
 }
 
-/// A runtime with one thread. Its blocking work is rare, so the threads for that end with their work.
+/// A runtime with one thread. A thread for blocking work outlasts the intervals at which free space and certificates are
+/// polled, because starting it costs more than these polls.
 fn new_runtime() -> std::io::Result<runtime::Runtime> {
-    runtime::Builder::new_current_thread().enable_all().thread_keep_alive(Duration::ZERO).build()
+    let mut builder = runtime::Builder::new_current_thread();
+    builder.enable_all().thread_keep_alive(Duration::from_millis(1500)).build()
 }
 
 /// How the process ends after a fatal error.
