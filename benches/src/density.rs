@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures_util::future::try_join_all;
 use hdrhistogram::Histogram;
 use kvd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -26,14 +26,14 @@ use tokio_stream::StreamExt as _;
 
 use crate::Common;
 use crate::connection::Connection;
-use crate::drive::histogram;
+use crate::drive::{ClientKind, Load, drive, histogram};
 use crate::machine::disk_bytes;
 use crate::process::{self, Usage};
 use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target, status};
-use crate::workload::value_pool;
+use crate::workload::{Workload, value_pool};
 
 const CONNECTIONS: usize = 62;
 /// Watch streams, each for one kind of object on a connection of its own.
@@ -58,9 +58,50 @@ pub(crate) struct DensityArguments {
     /// Rounds of each target for each number of clusters.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
+    #[command(flatten)]
+    conditions: Conditions,
+}
+
+/// Deviations from the usual load.
+#[derive(Args, Clone, Copy, Default)]
+pub(crate) struct Conditions {
     /// Make no requests; connections and watches stay open.
     #[arg(long)]
     idle: bool,
+    /// Run one more cluster, which is in trouble. No figure includes it.
+    #[arg(long, value_enum)]
+    neighbour: Option<Trouble>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Trouble {
+    /// A thousand clients write as fast as they can.
+    Flooded,
+    /// All members but one are killed.
+    WithoutQuorum,
+}
+
+impl Trouble {
+    /// Begins at once, and lasts at least as long as the window.
+    async fn cause(self, cluster: &mut Cluster, window: Duration) -> Result<()> {
+        match self {
+            Self::WithoutQuorum => (1..cluster.urls().len()).try_for_each(|at| cluster.kill(at)),
+            Self::Flooded => {
+                let load = Load {
+                    workload: Workload::Put,
+                    clients: 1_000,
+                    connections: None,
+                    client: ClientKind::Lean,
+                    window,
+                    keys: 20_000,
+                    value_bytes: 256,
+                    threads: 1,
+                };
+                ensure!(drive(cluster, load).await?.operations() > 0, "the flood wrote nothing");
+                Ok(())
+            }
+        }
+    }
 }
 
 /// One window of one target.
@@ -99,12 +140,12 @@ impl Measurement for Round {
 
 /// Measures and writes the report.
 pub(crate) async fn run(arguments: DensityArguments) -> Result<()> {
-    let DensityArguments { common, clusters, seconds, rounds, idle } = arguments;
+    let DensityArguments { common, clusters, seconds, rounds, conditions } = arguments;
     ensure!(seconds > 0.0, "--seconds must be greater than 0");
     ensure!(!clusters.contains(&0), "--clusters must be at least one");
     let window = Duration::from_secs_f64(seconds);
     let turn = async |report: &mut Report<Round>, count, target: &Target, round| {
-        let row = measure(&common, report, target, count, window, idle).await?;
+        let row = measure(&common, report, target, count, window, conditions).await?;
         Ok(Round { round, ..row })
     };
     let line = |row: &Round| {
@@ -121,7 +162,7 @@ pub(crate) async fn measure<Row: Serialize>(
     target: &Target,
     count: usize,
     window: Duration,
-    is_idle: bool,
+    conditions: Conditions,
 ) -> Result<Round> {
     let mut planes = Vec::new();
     for number in 0..count {
@@ -129,16 +170,24 @@ pub(crate) async fn measure<Row: Serialize>(
         let plane = async { ControlPlane::open(cluster?).await }.await;
         planes.push(plane.with_context(|| format!("{number} clusters run already"))?);
     }
+    let mut neighbour = None;
+    if let Some(trouble) = conditions.neighbour {
+        neighbour = Some((trouble, common.start(report, target, &[]).await?));
+    }
     let pids =
         planes.iter().flat_map(|it| (0..common.members).map(|member| it.cluster.pid(member)));
     let pids = Vec::from_iter(pids);
     let terms = async || try_join_all(planes.iter().map(ControlPlane::term)).await;
     let (terms_before, before, begin) = (terms().await?, Usage::of_all(&pids)?, Instant::now());
-    let end = if is_idle { begin } else { begin + window };
+    let end = if conditions.idle { begin } else { begin + window };
     // Independent control planes do not write in step.
     let phase = |number: usize| number as f64 / count as f64;
     let loads = planes.iter().enumerate().map(|(at, it)| it.load(begin, end, phase(at)));
-    let loads = try_join_all(loads).await?;
+    let trouble = async {
+        let Some((trouble, cluster)) = &mut neighbour else { return Ok(()) };
+        trouble.cause(cluster, window).await
+    };
+    let (loads, ()) = tokio::try_join!(try_join_all(loads), trouble)?;
     sleep_until(begin + window).await;
     let (after, seconds) = (Usage::of_all(&pids)?, begin.elapsed().as_secs_f64());
     let elections = terms().await?.into_iter().zip(terms_before).filter(|(a, b)| a != b).count();

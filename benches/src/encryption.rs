@@ -1,7 +1,7 @@
 //! Certificates for encrypted targets. All targets use the same, so that cryptography costs them the same.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result};
@@ -44,11 +44,14 @@ pub(crate) fn connector() -> Result<&'static Connector> {
     Ok(&made()?.connector)
 }
 
+/// The files of the CA, the certificate and its key in a cluster's folder.
+pub(crate) fn files(folder: &Path) -> [PathBuf; 3] {
+    ["ca.crt", "own.crt", "own.key"].map(|name| folder.join(name))
+}
+
 /// Writes the certificates to a folder, and returns the flags that name them.
 pub(crate) fn flags(folder: &Path) -> Result<Vec<String>> {
-    let made = made()?;
-    let [authority, certificate, key] =
-        ["ca.crt", "own.crt", "own.key"].map(|name| folder.join(name));
+    let (made, [authority, certificate, key]) = (made()?, files(folder));
     for (path, text) in [
         (&authority, &made.authority),
         (&certificate, &made.own.certificate),

@@ -159,8 +159,9 @@ async fn measure(
         }
         Case::SmallClusters => {
             let target = &target.encrypted();
+            let usual = density::Conditions::default();
             let row =
-                density::measure(common, report, target, SMALL_CLUSTERS, 3 * window, false).await?;
+                density::measure(common, report, target, SMALL_CLUSTERS, 3 * window, usual).await?;
             Ok(("idle control planes for one core".to_owned(), 1e3 / row.cpu_millis))
         }
     }

@@ -47,16 +47,31 @@ struct Line {
     /// Divisor from the row's unit to the table's.
     unit: f64,
     digits: usize,
+    /// Whether the run has mTLS on all ports.
+    is_encrypted: bool,
 }
 
 const fn line(title: &'static str, command: &'static str, of: Of, figure: &'static str) -> Line {
-    Line { title, better: Better::Less, command, of, figure, unit: 1.0, digits: 0 }
+    Line {
+        title,
+        better: Better::Less,
+        command,
+        of,
+        figure,
+        unit: 1.0,
+        digits: 0,
+        is_encrypted: false,
+    }
 }
 
 impl Line {
     /// A higher figure is better.
     const fn more(self) -> Self {
         Self { better: Better::More, ..self }
+    }
+
+    const fn encrypted(self) -> Self {
+        Self { is_encrypted: true, ..self }
     }
 
     const fn shown(self, unit: f64, digits: usize) -> Self {
@@ -67,13 +82,15 @@ impl Line {
 type Of = &'static [(&'static str, &'static str)];
 
 const PUT_1: Of = &[("workload", "put"), ("clients", "1")];
-const PUT_64: Of = &[("workload", "put"), ("clients", "64"), ("connections", "64")];
+const PUT_1000: Of = &[("workload", "put"), ("clients", "1000"), ("connections", "100")];
+const GET_1000: Of = &[("workload", "get"), ("clients", "1000"), ("connections", "100")];
 const PUT_64_ON_8: Of = &[("workload", "put"), ("clients", "64"), ("connections", "8")];
 const GET_64_ON_8: Of = &[("workload", "get"), ("clients", "64"), ("connections", "8")];
 const SERIALIZABLE_64_ON_8: Of =
     &[("workload", "get-serializable"), ("clients", "64"), ("connections", "8")];
 const TXN_64_ON_8: Of = &[("workload", "txn"), ("clients", "64"), ("connections", "8")];
 const RANGE_64_ON_8: Of = &[("workload", "range"), ("clients", "64"), ("connections", "8")];
+const WATCHERS: Of = &[("watchers", "2000")];
 const MILLION_KEYS: Of = &[("keys", "1000000")];
 
 const PODS: Of = &[("case", "120000 pods, 50000 updates")];
@@ -91,15 +108,30 @@ const LINES: &[Line] = &[
     line("p99 of puts during a compaction, ms", "objects", PODS, "/compacting/p99_micros")
         .shown(1e3, 0),
     line("**Values of 256 bytes:** puts/s, 1 client", "run", PUT_1, "/per_second").more(),
-    line("puts/s, 64 clients with a connection each", "run", PUT_64, "/per_second").more(),
-    line("p99 latency of these puts, ms", "run", PUT_64, "/p99_micros").shown(1e3, 1),
-    line("CPU time of all members for each, µs", "run", PUT_64, "/server_cpu_micros"),
-    line("bytes written to the device for each", "run", PUT_64, "/device_bytes"),
     line("puts/s, 64 clients on 8 connections", "run", PUT_64_ON_8, "/per_second").more(),
-    line("… linearizable reads", "run", GET_64_ON_8, "/per_second").more(),
+    line("p99 latency of these puts, ms", "run", PUT_64_ON_8, "/p99_micros").shown(1e3, 1),
+    line("CPU time of all members for each, µs", "run", PUT_64_ON_8, "/server_cpu_micros"),
+    line("bytes written to the device for each", "run", PUT_64_ON_8, "/device_bytes"),
+    line("linearizable reads/s, 64 clients", "run", GET_64_ON_8, "/per_second").more(),
     line("… serializable reads", "run", SERIALIZABLE_64_ON_8, "/per_second").more(),
     line("… Kubernetes' transactions", "run", TXN_64_ON_8, "/per_second").more(),
     line("… lists of 500 keys", "run", RANGE_64_ON_8, "/per_second").more(),
+    line("puts/s, 1,000 clients on 100 connections", "run", PUT_1000, "/per_second").more(),
+    line("… linearizable reads", "run", GET_1000, "/per_second").more(),
+    line("**With mTLS:** puts/s, 1 client", "run", PUT_1, "/per_second").more().encrypted(),
+    line("puts/s, 64 clients on 8 connections", "run", PUT_64_ON_8, "/per_second")
+        .more()
+        .encrypted(),
+    line("… linearizable reads", "run", GET_64_ON_8, "/per_second").more().encrypted(),
+    line("puts/s, 1,000 clients on 100 connections", "run", PUT_1000, "/per_second")
+        .more()
+        .encrypted(),
+    line(
+        "**Others:** CPU time for an event, 2,000 watchers, µs",
+        "fan-out",
+        WATCHERS,
+        "/server_cpu_micros",
+    ),
     line(
         "failover after the leader's process dies, s",
         "restart",
@@ -186,19 +218,20 @@ fn reports(folder: &Path) -> Result<Vec<(PathBuf, Value)>> {
     Ok(reports)
 }
 
-/// Whether readers would measure the same: with etcd's official client, and without added latency between members.
-fn is_usual(report: &Value) -> bool {
-    let arguments = report["arguments"].as_array().into_iter().flatten();
-    let arguments: Vec<&str> = arguments.filter_map(Value::as_str).collect();
-    let is_apart = arguments.iter().any(|argument| argument.starts_with("--apart"));
-    let has_official_client = report["command"] != "run" || arguments.contains(&"go");
-    has_official_client && !is_apart
-}
-
 impl Line {
+    /// Whether readers would measure the same: with etcd's official client, and without added latency between members.
+    fn is_measured_by(&self, report: &Value) -> bool {
+        let arguments = report["arguments"].as_array().into_iter().flatten();
+        let arguments: Vec<&str> = arguments.filter_map(Value::as_str).collect();
+        let has = |part: &str| arguments.iter().any(|argument| argument.contains(part));
+        let has_official_client = report["command"] != "run" || arguments.contains(&"go");
+        let is_alike = has("=tls:") == self.is_encrypted && !has("--apart");
+        report["command"] == self.command && has_official_client && is_alike
+    }
+
     /// Both figures, and how many times better the first is; `None` unless the report has both.
     fn cells(&self, report: &Value) -> Option<[String; 3]> {
-        if report["command"] != self.command || !is_usual(report) {
+        if !self.is_measured_by(report) {
             return None;
         }
         let rows = report["rows"].as_array()?.iter().filter(|row| self.is_of(row));

@@ -6,6 +6,8 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -32,6 +34,9 @@ var (
 	workload    = flag.String("workload", "put", "what each client does")
 	keys        = flag.Int("keys", 20000, "keys that are written or read")
 	valueBytes  = flag.Int("value-bytes", 256, "bytes of a value")
+	ca          = flag.String("ca", "", "file of the CA; without it, connections are not encrypted")
+	cert        = flag.String("cert", "", "file of the client's certificate")
+	keyFile     = flag.String("key", "", "file of the client's key")
 )
 
 type client struct {
@@ -47,11 +52,17 @@ type client struct {
 func main() {
 	flag.Parse()
 	members := strings.Split(*urls, ",")
+	encryption, err := mutualTLS()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
 	open := make([]*clientv3.Client, *connections)
 	for at := range open {
 		one, err := clientv3.New(clientv3.Config{
 			Endpoints:   []string{members[at%len(members)]},
 			DialTimeout: 10 * time.Second,
+			TLS:         encryption,
 		})
 		if err == nil {
 			_, err = one.Get(context.Background(), "ready")
@@ -68,6 +79,21 @@ func main() {
 		os.Exit(1)
 	}
 	report(run(open, time.Unix(0, from), time.Unix(0, until)))
+}
+
+// mutualTLS reads the files that the flags name. It returns nil if they name none.
+func mutualTLS() (*tls.Config, error) {
+	if *ca == "" {
+		return nil, nil
+	}
+	authority, err := os.ReadFile(*ca)
+	if err != nil {
+		return nil, err
+	}
+	trusted := x509.NewCertPool()
+	trusted.AppendCertsFromPEM(authority)
+	own, err := tls.LoadX509KeyPair(*cert, *keyFile)
+	return &tls.Config{RootCAs: trusted, Certificates: []tls.Certificate{own}}, err
 }
 
 type result struct {

@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
-use super::{Load, Measured, Window, consumption};
+use super::{ClientKind, Load, Measured, Window, consumption};
+use crate::encryption;
 use crate::target::Cluster;
 
 /// Builds the program with the crate etcd-client, and returns its path.
@@ -30,8 +31,14 @@ pub(crate) async fn drive(
     load: Load,
 ) -> Result<Measured> {
     ensure!(urls.iter().all(|url| !url.contains('@')), "this client does not log in");
-    ensure!(urls.iter().all(|url| url.starts_with("http:")), "this client has no certificates");
-    let mut running = Command::new(program)
+    let mut command = Command::new(program);
+    if urls.iter().any(|url| url.starts_with("https:")) {
+        ensure!(load.client == ClientKind::Go, "this client has no certificates");
+        for (flag, file) in ["ca", "cert", "key"].iter().zip(encryption::files(cluster.folder())) {
+            command.arg(format!("-{flag}={}", file.display()));
+        }
+    }
+    let mut running = command
         .arg(format!("-urls={}", urls.join(",")))
         .arg(format!("-connections={}", load.connections()))
         .arg(format!("-clients={}", load.clients))

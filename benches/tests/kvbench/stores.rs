@@ -137,7 +137,8 @@ fn the_memory_of_each_member_is_taken() -> Result<()> {
 #[test]
 fn each_of_several_clusters_serves_its_control_plane() -> Result<()> {
     let target = target()?.replace("=store=", "=store=tls:");
-    let report = report("density --clusters=2 --members=1 --seconds=1", &[target])?;
+    let report =
+        report("density --clusters=2 --members=1 --seconds=1 --neighbour=flooded", &[target])?;
     let row = &rows(&report, 1)[0];
     assert_eq!((&row["writes"]["count"], &row["errors"]), (&3.into(), &0.into()), "{row}");
     assert!(
