@@ -52,10 +52,10 @@ impl Machine {
         }
     }
 
-    /// The date for a file name, to the minute.
+    /// The date for a file name, to the second, so that short runs do not overwrite each other.
     pub(crate) fn date_in_name(&self) -> String {
         let kept: String = self.date.chars().filter(|letter| *letter != ':').collect();
-        kept.chars().take("2026-11-20T1405".len()).collect()
+        kept.chars().take("2026-11-20T140559".len()).collect()
     }
 }
 
