@@ -174,6 +174,25 @@ fn readiness_reaches_an_abstract_socket() -> anyhow::Result<()> {
 }
 
 #[test]
+fn the_data_of_one_member_can_refuse_the_flags_of_three() -> anyhow::Result<()> {
+    let (folder, url) = (tempfile::tempdir()?, format!("http://127.0.0.1:{}", free_port()?));
+    let mut command = alone(folder.path(), &programs::kvd()?)?;
+    command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    let serves = |command: &mut Command| {
+        let _member = Process::spawn(command)?;
+        http::wait_healthy(&url)
+    };
+    serves(command.arg("--strict-initial-cluster"))?;
+    let own = command.get_args().filter_map(|it| it.to_str()).find(|it| it.contains("=default="));
+    let three = format!("{},b=http://127.0.0.1:1,c=http://127.0.0.1:2", own.context("no flag")?);
+    let refused = kvd_kit::running::output(command.arg(three), b"")?;
+    let said = String::from_utf8_lossy(&refused.stderr);
+    ensure!(!refused.status.success() && said.contains("data of a cluster of one"), "{said}");
+    // As etcd does.
+    serves(command.arg("--strict-initial-cluster=false").stderr(Stdio::null()))
+}
+
+#[test]
 fn a_file_or_the_environment_starts_a_member() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let (client, peer) = (free_port()?, free_port()?);

@@ -147,6 +147,8 @@ pub struct Config {
     pub connections: Connections,
     /// Maximum number of learners.
     pub learners_max: usize,
+    /// Refuse to go on alone with the flags of a larger cluster.
+    pub is_initial_cluster_strict: bool,
     /// Lead only while no other voter can.
     pub avoids_leadership: bool,
     /// Compress large values.

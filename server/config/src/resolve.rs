@@ -89,6 +89,7 @@ pub(crate) fn config(
         txn_ops_max: given.number("max-txn-ops")?,
         connections: connections(given)?,
         learners_max: learners_max(given)?,
+        is_initial_cluster_strict: given.bool("strict-initial-cluster"),
         avoids_leadership: given.bool("avoid-leadership"),
         compresses: given.bool("compress-values"),
         strict_reconfig_check: given.bool("strict-reconfig-check"),

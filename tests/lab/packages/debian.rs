@@ -30,6 +30,15 @@ pub(super) fn check(packages: &Path) -> Result<()> {
     host.shell("dpkg --install --force-confnew /kvd.deb")?;
     // systemd also verifies that the service's program exists.
     host.shell("systemd-analyze verify --man=no /usr/lib/systemd/system/kvd.service")?;
+    host.shell(
+        "cd /tmp; echo 'members: [{name: m1, address: 10.0.0.1}]' >c.yaml; kvctl tls init --output=files c.yaml
+         mkdir -p /etc/kvd; cp -r files/m1/pki /etc/kvd
+         reads() { setpriv --reuid=kvd --regid=kvd --clear-groups cat /etc/kvd/pki/$1 >/dev/null; }
+         if reads etcd/server.key; then exit 1; fi
+         $(sed -n 's/^ExecStartPre=[-+]*//p' /usr/lib/systemd/system/kvd.service)
+         reads etcd/server.key; reads etcd/peer.key; reads etcd/ca.crt
+         if reads apiserver-etcd-client.key; then exit 1; fi",
+    )?;
     upgrades(&host)?;
     host.shell(
         "echo '# changed' >>/etc/default/kvd; dpkg --remove kvd; test -e /etc/default/kvd

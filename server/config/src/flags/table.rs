@@ -356,6 +356,12 @@ pub(crate) const SERVED: &[Flag] = &[
         "Threads that serve the connections of clients; 0 for one per four CPU cores, up to eight.",
     ),
     own(
+        "strict-initial-cluster",
+        Kind::Bool,
+        "false",
+        "Refuse to start if `--initial-cluster` lists several members, but the data is of a cluster that has always had one.",
+    ),
+    own(
         "avoid-leadership",
         Kind::Bool,
         "false",

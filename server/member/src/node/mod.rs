@@ -163,6 +163,13 @@ impl Node {
         self.cluster.peers.reachable()
     }
 
+    /// Whether neither the state nor the log knows of another member, present or removed.
+    pub fn has_always_been_alone(&self) -> bool {
+        let view = self.cluster.view();
+        let is_alone = view.membership().1.nodes.len() <= 1 && view.members().removed.is_empty();
+        is_alone && self.cluster.raft.peer_urls().len() == 1
+    }
+
     /// Returns once the store has another revision than this one.
     pub async fn changed_since(&self, revision: Revision) {
         let next = |view: View| (view.revision() == revision).then(|| view.at().index.next());
