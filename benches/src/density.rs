@@ -85,7 +85,11 @@ impl Trouble {
     /// Begins at once, and lasts at least as long as the window.
     async fn cause(self, cluster: &mut Cluster, window: Duration) -> Result<()> {
         match self {
-            Self::WithoutQuorum => (1..cluster.urls().len()).try_for_each(|at| cluster.kill(at)),
+            Self::WithoutQuorum => {
+                let members = cluster.urls().len();
+                ensure!(members > 1, "a single member cannot lose its quorum");
+                (1..members).try_for_each(|at| cluster.kill(at))
+            }
             Self::Flooded => {
                 let load = Load {
                     workload: Workload::Put,
@@ -143,7 +147,8 @@ pub(crate) async fn run(arguments: DensityArguments) -> Result<()> {
     let DensityArguments { common, clusters, seconds, rounds, conditions } = arguments;
     ensure!(seconds > 0.0, "--seconds must be greater than 0");
     ensure!(!clusters.contains(&0), "--clusters must be at least one");
-    let window = Duration::from_secs_f64(seconds);
+    ensure!(!common.targets.iter().any(Target::is_guarded), "control planes do not log in");
+    let window = Duration::try_from_secs_f64(seconds).context("--seconds")?;
     let turn = async |report: &mut Report<Round>, count, target: &Target, round| {
         let row = measure(&common, report, target, count, window, conditions).await?;
         Ok(Round { round, ..row })

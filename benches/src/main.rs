@@ -50,6 +50,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -132,7 +133,7 @@ struct Common {
     #[arg(long = "target")]
     targets: Vec<Target>,
     /// Members of each cluster.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     members: usize,
     /// Milliseconds of one-way latency between members, as between buildings or cities.
     #[arg(long, default_value_t = 0)]
@@ -170,11 +171,13 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
+        let mut hangup = signal(SignalKind::hangup())?;
         // On a signal, the command is dropped, which ends the servers that it started.
         tokio::select! {
             done = execute(cli.command) => done,
             _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
             _ = terminate.recv() => anyhow::bail!("terminated"),
+            _ = hangup.recv() => anyhow::bail!("the terminal was closed"),
         }
     })
 }

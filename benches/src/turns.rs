@@ -36,6 +36,7 @@ impl Common {
         table: impl Fn(&[Row]) -> String,
     ) -> Result<()> {
         self.ensure_targets()?;
+        ensure!(rounds > 0, "--rounds must be at least one");
         let mut report = Report::new(command);
         for &case in cases {
             for round in 1..=rounds {
@@ -75,6 +76,8 @@ impl Common {
         more_flags: &[&str],
         fit: &mut Fit<'_>,
     ) -> Result<Cluster> {
+        let namesakes = self.targets.iter().filter(|it| it.name == target.name);
+        ensure!(namesakes.count() <= 1, "two targets are called {}", target.name);
         let more = more_flags.iter().map(|flag| (*flag).to_owned());
         let flags: Vec<String> = self.server_flags.iter().cloned().chain(more).collect();
         let (apart, folder) = (Duration::from_millis(self.apart), self.disk_folder()?);

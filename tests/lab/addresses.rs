@@ -1,9 +1,7 @@
 //! Virtual addresses with the files of `kvctl generate`: they move to healthy hosts, and no two hosts answer for one
 //! address. With BIRD all healthy hosts do, and a router chooses.
 
-use std::fs;
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -15,8 +13,7 @@ use kvd_kit::settings::runs;
 use kvd_kit::wait;
 
 use crate::measure::Measured;
-use crate::network::{CLIENTS, Network};
-use crate::site::{LOOK, MEMBERS, Process, Role, Site, holders, shell};
+use crate::site::{LOOK, MEMBERS, Role, Site, by_bird, holders};
 use crate::writer::{client, write};
 
 /// Longest time without an answer when the program on the holder is killed, and when the holder loses its network.
@@ -51,6 +48,32 @@ fn pacemaker_moves_a_virtual_address() -> Result<()> {
     let needed = ["pacemakerd", "corosync", "curl"];
     let site = site(&needed, 0, "address-manager: pacemaker")?;
     moves(site, Role::Member, 0)
+}
+
+/// The script works on a file here, which Pacemaker's tools take for the cluster's configuration.
+#[test]
+fn pacemakers_script_changes_only_its_own_resources() -> Result<()> {
+    let site = site(&["cibadmin"], 0, "address-manager: pacemaker")?;
+    let script = r#"export CIB_file=$PWD/cib.xml; cibadmin --empty >cib.xml
+        cibadmin --create --scope resources --xml-text '<primitive id="database" class="ocf" provider="heartbeat" type="Dummy"/>'
+        sh pacemaker.sh | grep -q Fencing && exit 1
+        cibadmin --create --scope constraints \
+          --xml-text '<rsc_colocation id="beside" rsc="database" with-rsc="kvd-address-10.77.0.200" score="1"/>'
+        crm_resource --resource kvd-address-10.77.0.200 --meta --set-parameter target-role --parameter-value Stopped
+        (cat cluster.yaml; echo name: second) | sed s/0.20/0.21/g >second.yaml
+        kvctl generate --topology=external --output=second second.yaml >/dev/null; sh second/pacemaker.sh
+        sorted() { cibadmin --query --scope configuration | sort; }
+        sorted >before; sh pacemaker.sh; sorted | diff before -
+        sed -i 's/, {address: 10.77.0.201[^}]*}//' cluster.yaml
+        kvctl generate --topology=external cluster.yaml >/dev/null; sh pacemaker.sh; sorted"#;
+    let found = site.run(0, script)?;
+    for kept in
+        ["id=\"database", "id=\"beside", "10.77.0.200", "10.77.0.211", "Stopped", "has no device"]
+    {
+        ensure!(found.contains(kept), "{kept}: {found}");
+    }
+    ensure!(!found.contains("10.77.0.201") && !found.contains("stonith"), "{found}");
+    Ok(())
 }
 
 /// It has no favourite host, so the address stays where it went.
@@ -104,52 +127,26 @@ fn kvd_moves_a_virtual_address_itself() -> Result<()> {
 #[test]
 fn bird_announces_healthy_hosts() -> Result<()> {
     let [address, _] = ADDRESSES;
-    let router = Network::address(CLIENTS);
-    let settings = format!(
-        "virtual-addresses: [{{address: {address}}}]\naddress-manager: bird\n\
-         bgp: {{as-number: 64512, routers: [{{address: {router}, as-number: 64513}}]}}"
-    );
+    let settings = format!("virtual-addresses: [{{address: {address}}}]\n{}", by_bird());
     let mut site = Site::new(&["bird", "curl"], 0, &settings)?;
     (0..MEMBERS).try_for_each(|place| site.start(Role::Addresses, place))?;
-    // The clients' host is the router.
-    let neighbour = |place: usize| {
-        let member = Network::address(place);
-        format!(
-            "protocol bgp {{ local {router} as 64513; neighbor {member} as 64512; ipv4 {{ import all; export none; }}; }}\n"
-        )
+    site.start_router(0..MEMBERS)?;
+    let leads_to = |site: &Site, hosts: usize| {
+        let what = format!("the router knows {hosts} hosts");
+        wait::until(&what, || Ok(site.routes(address)? == hosts))
     };
-    let neighbours: String = (0..MEMBERS).map(neighbour).collect();
-    let config = format!(
-        "router id {router};\nprotocol device {{ }}\n\
-         protocol kernel {{ merge paths on; ipv4 {{ import none; export all; }}; }}\n{neighbours}"
-    );
-    let file = site.files(0).join("router.conf");
-    fs::write(&file, config)?;
-    let words = ["bird", "-f", "-c", &file.display().to_string(), "-s", "router.ctl"];
-    let words = shell(&format!("cd /run\nexec {}", words.join(" ")));
-    let _router = Process::start(&site.network, CLIENTS, &words)?;
-    let clients = site.network.name(CLIENTS);
-    // The route has a line for each of several hosts.
-    let leads_to = |hosts: usize| {
-        wait::until(&format!("the router knows {hosts} hosts"), || {
-            let mut ip = Command::new("ip");
-            ip.args(["-n", &clients, "route", "show", &address.to_string()]);
-            let route = String::from_utf8(ip.output()?.stdout)?;
-            Ok(route.matches(" via ").count() == hosts)
-        })
-    };
-    leads_to(MEMBERS)?;
+    leads_to(&site, MEMBERS)?;
     let writer = write(&site.network, address)?;
     let mut measured = Measured::new(("a member is killed", LIMITS[0]));
     for place in 0..MEMBERS {
         writer.wait_acknowledged(20)?;
         let begin = Instant::now();
         site.kill(Role::Member, place)?;
-        leads_to(MEMBERS - 1)?;
+        leads_to(&site, MEMBERS - 1)?;
         wait::let_pass(AFTER);
         measured.add(writer.gap(begin));
         site.start(Role::Member, place)?;
-        leads_to(MEMBERS)?;
+        leads_to(&site, MEMBERS)?;
     }
     writer.stop()?;
     measured.judge()

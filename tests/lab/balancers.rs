@@ -136,7 +136,9 @@ fn envoys_configuration_follows_its_schema() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let description = "members: [{name: a, address: 10.0.0.1}, {name: b, address: 'fd00::2'}]\n\
         clients: [10.0.0.0/8, 'fd00::/8', 192.168.0.1]\n\
-        balancers: {program: envoy, hosts: [{name: lb, address: 10.0.0.9}]}\n";
+        balancers: {program: envoy, hosts: [{name: lb, address: 10.0.0.9}]}\n\
+        control-plane: {hosts: [{name: cp, address: 10.0.0.5}], \
+        balancers: {program: envoy, hosts: [{name: lb, address: 10.0.0.9}]}}\n";
     fs::write(folder.path().join("cluster.yaml"), description)?;
     let mut kvctl = programs::command(programs::kvctl()?);
     kvctl.args(["generate", "--topology=external", "cluster.yaml"]).current_dir(&folder);

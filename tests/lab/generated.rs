@@ -65,6 +65,7 @@ fn generated(topology: &str) -> Result<(Network, tempfile::TempDir)> {
         let files = folder.path().join(format!("m{at}"));
         check("systemd-analyze", &["verify", "--man=no"], &files.join("kvd.service"))?;
         check("kubernetes-validate", &["--strict", "--quiet"], &files.join("kvd.yaml"))?;
+        check("systemd-analyze", &["verify", "--man=no"], &files.join("kvd-firewall.service"))?;
     }
     if topology == "stacked" {
         let service = folder.path().join("service.yaml");

@@ -14,14 +14,14 @@ pub(crate) fn data_folder() -> Result<TempDir> {
 
 /// The times of one kind of fault.
 pub(crate) struct Measured {
-    fault: &'static str,
+    fault: String,
     limit: Duration,
     times: Vec<Duration>,
 }
 
 impl Measured {
-    pub(crate) fn new((fault, limit): (&'static str, Duration)) -> Self {
-        Self { fault, limit, times: Vec::new() }
+    pub(crate) fn new((fault, limit): (impl Into<String>, Duration)) -> Self {
+        Self { fault: fault.into(), limit, times: Vec::new() }
     }
 
     pub(crate) fn add(&mut self, time: Duration) {
@@ -36,7 +36,7 @@ impl Measured {
         times.sort();
         let longest = times.last().context("it was measured")?;
         let median = times[times.len() / 2];
-        let (fault, runs) = (self.fault, times.len());
+        let (fault, runs) = (&self.fault, times.len());
         let limit = if runs == 1 { 2 * self.limit } else { self.limit };
         eprintln!("{fault}, {runs} runs: median {median:.2?}, longest {longest:.2?}");
         ensure!(*longest <= limit, "{fault}: {longest:.2?} is more than {limit:?}");

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -14,8 +15,8 @@ use kvd_kit::wait;
 use tempfile::TempDir;
 
 use crate::measure::data_folder;
-use crate::network;
 use crate::network::{CLIENTS, Network};
+use crate::{kubernetes, network};
 
 /// Where each host has its certificates, according to descriptions with `certificates`.
 pub(crate) const CERTIFICATES: &str = "/run/pki";
@@ -71,6 +72,18 @@ pub(crate) enum Role {
     Balancer,
     /// The program that moves virtual addresses.
     Addresses,
+    ApiServer,
+    /// Kubernetes' controller manager and scheduler.
+    Controllers,
+}
+
+/// Where the members run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    External,
+    Stacked,
+    /// Stacked, and the last member is a witness.
+    Witnessed,
 }
 
 /// The hosts. Processes end before their network.
@@ -88,10 +101,18 @@ impl Site {
         for name in needed {
             programs::find(name)?;
         }
-        let folder = tempfile::tempdir()?;
-        let data = data_folder()?;
-        generate(folder.path(), data.path(), balancers, settings)?;
-        let network = Network::new(MEMBERS + balancers)?;
+        let mut settings = format!("clients: [{}/32]\n{settings}\n", Network::address(CLIENTS));
+        if balancers > 0 {
+            settings.push_str(&format!("  hosts: {}\n", hosts(MEMBERS..MEMBERS + balancers)));
+        }
+        Self::of(Layout::External, MEMBERS + balancers, &settings)
+    }
+
+    /// The same for a network of so many hosts, if `settings` describe all but the members.
+    pub(crate) fn of(layout: Layout, hosts: usize, settings: &str) -> Result<Self> {
+        let (folder, data) = (tempfile::tempdir()?, data_folder()?);
+        generate(folder.path(), data.path(), layout, settings)?;
+        let network = Network::new(hosts)?;
         let mut site = Self { running: BTreeMap::new(), network, folder, _data: data };
         for member in 0..MEMBERS {
             let rules = site.files(member).join("kvd.nft").display().to_string();
@@ -133,16 +154,53 @@ impl Site {
     pub(crate) fn start(&mut self, role: Role, place: usize) -> Result<()> {
         let files = self.files(place);
         let words = match role {
-            Role::Member => {
-                let own = files.join("pki/etcd").display().to_string();
-                let words = from_unit(&files)?.into_iter();
-                // A real host has them in its own file system.
-                words.map(|word| word.replace(CERTIFICATES, &own)).collect()
-            }
-            Role::Balancer => balancer(&files)?,
+            Role::Member => from_unit(&files)?,
+            Role::Balancer => return self.start_words(role, place, &balancer(&files)?),
             Role::Addresses => addresses(&files)?,
+            Role::ApiServer => kubernetes::api_server(self.folder(), place)?,
+            Role::Controllers => kubernetes::controllers(self.folder(), place)?,
         };
-        self.running.insert((role, place), Process::start(&self.network, place, &words)?);
+        // A real host has its certificates in its own file system.
+        let own = Some(files.join("pki")).filter(|it| it.exists());
+        let own = own.unwrap_or_else(|| self.folder().join("apiserver/pki"));
+        let own = own.display();
+        let moved = |word: String| {
+            word.replace(CERTIFICATES, &format!("{own}/etcd"))
+                .replace("/run/apiserver-etcd", &format!("{own}/apiserver-etcd"))
+        };
+        self.start_words(role, place, &Vec::from_iter(words.into_iter().map(moved)))
+    }
+
+    /// Starts BIRD on the clients' host, as the router of these hosts.
+    pub(crate) fn start_router(&mut self, places: Range<usize>) -> Result<()> {
+        let router = Network::address(CLIENTS);
+        let neighbour = |place: usize| {
+            format!(
+                "protocol bgp {{ local {router} as 64513; neighbor {} as 64512; bfd on; error wait time 1, 1;
+                 connect delay time 1; connect retry time 1; ipv4 {{ import all; export none; }}; }}\n",
+                Network::address(place)
+            )
+        };
+        let config = format!(
+            "router id {router};\nprotocol device {{ }}\nprotocol bfd {{ }}\n\
+             protocol kernel {{ merge paths on; ipv4 {{ import none; export all; }}; }}\n{}",
+            String::from_iter(places.map(neighbour))
+        );
+        let file = self.folder().join("router.conf");
+        fs::write(&file, config)?;
+        let words = shell(&format!("exec bird -f -c {} -s /run/router.ctl", file.display()));
+        self.start_words(Role::Addresses, CLIENTS, &words)
+    }
+
+    /// The number of hosts to which the router leads an address.
+    pub(crate) fn routes(&self, address: Ipv4Addr) -> Result<usize> {
+        let mut ip = Command::new("ip");
+        ip.args(["-n", &self.network.name(CLIENTS), "route", "show", &address.to_string()]);
+        Ok(String::from_utf8(ip.output()?.stdout)?.matches(" via ").count())
+    }
+
+    fn start_words(&mut self, role: Role, place: usize, words: &[String]) -> Result<()> {
+        self.running.insert((role, place), Process::start(&self.network, place, words)?);
         Ok(())
     }
 
@@ -169,9 +227,13 @@ impl Site {
 
     /// Whether a host answers a health check from itself with 200.
     fn answers(&self, place: usize, path: &str) -> Result<bool> {
-        let url = format!("http://127.0.0.1:2381{path}");
+        self.passes(place, &format!("http://127.0.0.1:2381{path}"))
+    }
+
+    /// Whether a URL responds to this host with success.
+    pub(crate) fn passes(&self, place: usize, url: &str) -> Result<bool> {
         let mut curl = Command::new("ip");
-        curl.args(["netns", "exec", &self.network.name(place), "curl", "-sf", "-m1", &url]);
+        curl.args(["netns", "exec", &self.network.name(place), "curl", "-ksf", "-m1", url]);
         Ok(curl.output()?.status.success())
     }
 
@@ -186,27 +248,34 @@ impl Site {
     }
 }
 
-fn generate(folder: &Path, data: &Path, balancers: usize, settings: &str) -> Result<()> {
+/// These hosts, as a list in a description.
+pub(crate) fn hosts(places: Range<usize>) -> String {
     let host = |at| format!("{{name: h{at}, address: {}}}", Network::address(at));
+    format!("[{}]", Vec::from_iter(places.map(host)).join(", "))
+}
+
+/// The lines of a description with which BIRD announces addresses to the clients' host.
+pub(crate) fn by_bird() -> String {
+    let router = Network::address(CLIENTS);
+    format!(
+        "address-manager: bird\nbgp: {{as-number: 64512, routers: [{{address: {router}, as-number: 64513}}]}}"
+    )
+}
+
+fn generate(folder: &Path, data: &Path, layout: Layout, settings: &str) -> Result<()> {
     let members = (0..MEMBERS).map(|at| {
-        let data_dir = data.join(format!("data{at}"));
-        let address = Network::address(at);
-        format!("{{name: h{at}, address: {address}, data-dir: {}}}", data_dir.display())
+        let (address, data_dir) = (Network::address(at), data.join(format!("data{at}")));
+        let is_witness = layout == Layout::Witnessed && at == MEMBERS - 1;
+        let data_dir = data_dir.display();
+        format!("{{name: h{at}, address: {address}, data-dir: {data_dir}, witness: {is_witness}}}")
     });
-    let members: Vec<String> = members.collect();
-    let mut description = format!(
-        "program: {}\nclients: [{}/32]\nmembers: [{}]\n{settings}\n",
-        programs::kvd()?.display(),
-        Network::address(CLIENTS),
-        members.join(", ")
-    );
-    if balancers > 0 {
-        let hosts: Vec<String> = (MEMBERS..MEMBERS + balancers).map(host).collect();
-        description.push_str(&format!("  hosts: [{}]\n", hosts.join(", ")));
-    }
+    let (program, members) = (programs::kvd()?, Vec::from_iter(members).join(", "));
+    let description = format!("program: {}\nmembers: [{members}]\n{settings}", program.display());
     let file = folder.join("cluster.yaml");
     fs::write(&file, description)?;
-    let mut commands = vec![&["generate", "--topology=external"][..]];
+    let topology = if layout == Layout::External { "external" } else { "stacked" };
+    let generate = ["generate", "--topology", topology];
+    let mut commands = vec![&generate[..]];
     if settings.contains(CERTIFICATES) {
         commands.push(&["tls", "init"]);
     }
@@ -250,7 +319,7 @@ fn addresses(files: &Path) -> Result<Vec<String>> {
     let unit = own.into_iter().find(|path| path.to_string_lossy().contains("kvd-vip-"));
     match unit {
         Some(unit) => command_of(&unit),
-        None if files.join("corosync.conf").is_file() => Ok(shell(&pacemaker(files))),
+        None if files.join("corosync.conf").is_file() => Ok(shell(&pacemaker(files)?)),
         None if files.join("bird.conf").is_file() => {
             let files = files.display();
             Ok(shell(&format!(
@@ -262,16 +331,19 @@ fn addresses(files: &Path) -> Result<Vec<String>> {
 }
 
 /// Corosync and Pacemaker, as on a host of their own. The first host describes the addresses once all are there.
-fn pacemaker(files: &Path) -> String {
+fn pacemaker(files: &Path) -> Result<String> {
     let name = files.file_name().unwrap_or_default().to_string_lossy();
+    let config = fs::read_to_string(files.join("corosync.conf"))?;
+    let names = Vec::from_iter(config.lines().filter_map(|it| it.trim().strip_prefix("name: ")));
     let files = files.display();
-    let describe = match &*name {
-        "h0" => {
-            "until crm_mon -1 | grep -q 'Online: .* h0 h1 h2 '; do sleep 0.2; done\nsh $FILES/../pacemaker.sh"
-        }
-        _ => "",
+    let describe = match names.first() {
+        Some(first) if *first == name => format!(
+            "until crm_mon -1 | grep -q 'Online: .* {} '; do sleep 0.2; done\nsh $FILES/../pacemaker.sh",
+            names.join(" ")
+        ),
+        _ => String::new(),
     };
-    format!(
+    Ok(format!(
         "FILES={files}
         hostname {name}
         for folder in /dev/shm /var/lib/pacemaker /var/lib/corosync /var/log; do mount -t tmpfs tmpfs $folder; done
@@ -289,7 +361,7 @@ fn pacemaker(files: &Path) -> String {
         pacemakerd &
         {describe}
         wait"
-    )
+    ))
 }
 
 /// keepalived, after the commands that the files for systemd add to its unit.

@@ -1,6 +1,8 @@
 //! The Helm chart, rendered by the real Helm: Kubernetes' schemas accept its objects, they agree with each other, and
 //! kvd accepts the flags in them.
 
+mod kubernetes;
+mod placement;
 mod rendered;
 mod rollout;
 mod start;
@@ -68,6 +70,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("gateway: {secretName: a}", "gateway.secretName needs"),
     ("config: {highAvailabilityMode: path}\ntls: {clients: {secretName: a}}", "of its own"),
     ("config: {highAvailabilityMode: third}", "highAvailabilityMode"),
+    ("tls: {peers: {secretName: a, secretPrefix: b}}", "exclude each other"),
     ("deployment: {replicaCount: 0}", "replicaCount"),
     ("deployment: {replicaCount: 8}", "replicaCount"),
     ("deployment: {replicas: 3}", "replicas"),
@@ -101,7 +104,8 @@ fn gateways_stand_between_the_service_and_the_members() -> Result<()> {
     ensure!(guarded.any(|it| it["matchLabels"] == *labels), "anyone enters through a gateway");
     let domain = SharedAddress::Subdomain("kv.example:443".to_owned());
     ensure!(config(&rendered.pods()?[0])?.shared_address == Some(domain));
-    let names = rendered.first("Certificate")?["spec"]["dnsNames"].to_string();
+    let names = rendered.all("Certificate").map(|it| it["spec"]["dnsNames"].to_string());
+    let names = String::from_iter(names);
     ensure!(names.contains("kvd-4.kv.example"), "{names}");
     ensure!(rendered.gateway()?.words.concat().contains("kvd-4.kv.example=https://kvd-4."));
     Ok(())
@@ -221,19 +225,24 @@ fn a_policy_without_clients_admits_only_members() -> Result<()> {
 }
 
 #[test]
-fn certificates_name_every_member() -> Result<()> {
+fn each_member_has_its_own_certificates() -> Result<()> {
     let rendered = Rendered::new(EVERYTHING)?;
-    let certificates: Vec<&Value> = rendered.all("Certificate").collect();
-    ensure!(certificates.len() == 2, "{certificates:#?}");
-    for pod in rendered.pods()? {
-        let config = config(&pod)?;
-        let url = &config.initial_advertise_peer_urls[0];
-        let host = url.trim_start_matches("https://").trim_end_matches(":2380");
-        for certificate in &certificates {
-            let names = certificate["spec"]["dnsNames"].as_array().context("names")?;
-            ensure!(names.iter().any(|name| name == host), "{host} is not in {names:?}");
-        }
+    let volumes = rendered.pod_template()?["spec"]["volumes"].as_array().context("volumes")?;
+    for (pod, port) in rendered.pods()?.iter().flat_map(|pod| [(pod, "clients"), (pod, "peers")]) {
+        let key = format!("{}/tls.key", pod.name);
+        ensure!(pod.words.iter().any(|word| word.ends_with(&format!("=/etc/kvd/{port}/{key}"))));
+        let volume = volumes.iter().find(|it| it["name"] == port).context("a volume")?;
+        let mut sources = volume["projected"]["sources"].as_array().context("sources")?.iter();
+        let source = sources.find(|it| it.to_string().contains(&key)).context("the key")?;
+        let mut issued = rendered.all("Certificate").map(|it| &it["spec"]);
+        let own = issued.find(|it| it["secretName"] == source["secret"]["name"]);
+        let names = own.context("no certificate")?["dnsNames"].to_string();
+        let host = format!("\"{}.kvd-members.default.svc", pod.name);
+        ensure!(names.contains(&host) && names.matches("kvd-members").count() == 1, "{names}");
     }
+    let shared = Rendered::new("tls: {peers: {secretName: all, issuer: {name: a}}}")?;
+    let names = shared.first("Certificate")?["spec"]["dnsNames"].as_array().map(Vec::len);
+    ensure!(shared.all("Certificate").count() == 1 && names == Some(3), "{names:?}");
     Ok(())
 }
 
@@ -241,8 +250,9 @@ fn certificates_name_every_member() -> Result<()> {
 #[test]
 fn only_the_peers_certificate_opens_the_peer_port() -> Result<()> {
     let rendered = Rendered::new(EVERYTHING)?;
-    let names: Vec<_> =
+    let mut names: Vec<_> =
         rendered.all("Certificate").map(|it| it["spec"]["commonName"].as_str()).collect();
+    names.dedup();
     ensure!(names == [None, Some("kvd-peer")], "{names:?}");
     let flag = "--peer-cert-allowed-cn=kvd-peer".to_owned();
     ensure!(rendered.pods()?[0].words.contains(&flag));
@@ -254,8 +264,9 @@ fn only_the_peers_certificate_opens_the_peer_port() -> Result<()> {
 /// Otherwise, adding a member would restart all others.
 #[test]
 fn the_number_of_members_is_not_in_their_pods() -> Result<()> {
-    let three = Rendered::new(&replicas(3))?;
-    let grown = format!("{}\nconfig: {{initialClusterState: existing}}", replicas(5));
+    let tls = "tls: {peers: {issuer: {name: a}}}";
+    let three = Rendered::new(&format!("{}\n{tls}", replicas(3)))?;
+    let grown = format!("{}\n{tls}\nconfig: {{initialClusterState: existing}}", replicas(5));
     let five = Rendered::new(&grown)?;
     ensure!(three.pod_template()? == five.pod_template()?);
     ensure!(three.first("ConfigMap")? != five.first("ConfigMap")?);

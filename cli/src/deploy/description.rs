@@ -1,21 +1,27 @@
-//! The description of a cluster, and the members' flags that follow from it.
+//! The description of a cluster: its members, and the ways to them and to the API servers of its control plane.
 
+mod checks;
+mod control_plane;
 mod entrance;
+mod flags;
 mod foreign;
 mod mode;
 mod text;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
 use kvd_config::{Invocation, Topology};
 use serde::Deserialize;
 
-pub(crate) use self::entrance::{AddressManager, Host, Program};
-use self::entrance::{Balancers, Bgp, CloudBalancer, Provider, VirtualAddress};
+pub(crate) use self::control_plane::API_PORT;
+use self::control_plane::ControlPlane;
+pub(crate) use self::entrance::{AddressManager, Entrance, Host, Program, Service, VirtualAddress};
+use self::entrance::{Balancers, Bgp, CloudBalancer, Provider};
+pub(crate) use self::flags::NamedPath;
 pub(crate) use self::mode::{GATEWAY, Mode};
 use crate::failure::Failure;
 
@@ -25,8 +31,9 @@ Description of the cluster, in YAML:
   members:                        # required
   - {name: a, address: 10.0.0.1}
   - {name: b, address: 10.0.0.2}
-  - {name: c, address: 10.0.0.3}
-  clients: [10.0.0.0/16]          # where clients are; for --topology external
+  - {name: c, address: 10.0.0.3}  # with `witness: true`, it only votes: it avoids leadership and serves no clients
+  clients: [10.0.0.0/16]          # where clients are, besides the control plane
+  public: false                   # true: without clients and certificates, every host may read and write all data
   name: kvd                       # distinguishes clusters
   data-dir: /var/lib/kvd          # a member may have its own
   program: /usr/local/bin/kvd     # in the systemd unit
@@ -53,12 +60,22 @@ Description of the cluster, in YAML:
     as-number: 64512
     routers: [{address: 10.0.0.254, as-number: 64513}]
   cloud-balancer:                 # writes a Service for which the provider makes a balancer; for --topology stacked
-    provider: aws                 # or gcp, azure, openstack
+    provider: aws                 # or gcp, azure, openstack; or metallb, with `address`
     internal: true                # false: reachable from the internet
   port: 2379                      # of balancers and virtual addresses; default: client-port
 
-Further files add settings of balancers and virtual addresses that you already have: a kubeconfig, or Konvoy's
-cluster.yaml and inventory.yaml.";
+  control-plane:                  # the way to the API servers of Kubernetes
+    hosts: [{name: cp1, address: 10.0.0.31}]  # for --topology stacked, default: the members, without witnesses
+    balancers: {program: haproxy, hosts: [{name: lb1, address: 10.0.0.11}, {name: lb2, address: 10.0.0.12}]}
+    virtual-addresses: [{address: 10.0.0.21}]  # held by a balancer; without balancers, by one of the hosts
+    cloud-balancer: {provider: aws}
+    name: kubernetes.example      # in kubeconfigs; default: the first virtual address, or the only balancer
+    port: 6443                    # in kubeconfigs
+    api-server-port: 6443         # behind balancers
+    health-port: 2382             # on the loopback address of balancers
+
+Further files add settings of the control plane that you already have: a kubeconfig, Konvoy's cluster.yaml and
+inventory.yaml, or a bundle of Charmed Kubernetes.";
 
 /// Folders beside those of the members.
 pub(crate) const AUTHORITY: &str = "ca";
@@ -76,6 +93,9 @@ pub(crate) struct Description {
     pub(crate) members: Vec<Member>,
     #[serde(default)]
     clients: Vec<String>,
+    /// Whether the store may be open to every host.
+    #[serde(default)]
+    public: bool,
     #[serde(default = "name")]
     pub(crate) name: String,
     #[serde(default = "data_dir")]
@@ -98,19 +118,18 @@ pub(crate) struct Description {
     flags: Vec<String>,
     pub(crate) balancers: Option<Balancers>,
     #[serde(default)]
-    pub(crate) virtual_addresses: Vec<VirtualAddress>,
+    virtual_addresses: Vec<VirtualAddress>,
     #[serde(default)]
     pub(crate) address_manager: AddressManager,
     pub(crate) bgp: Option<Bgp>,
-    pub(crate) cloud_balancer: Option<CloudBalancer>,
+    cloud_balancer: Option<CloudBalancer>,
     /// The port of balancers and virtual addresses.
     port: Option<u16>,
     /// Names by which clients know a balancer, from their own files.
     #[serde(skip)]
     names: Vec<String>,
-    /// The virtual address of the API servers, if another tool's file has it.
-    #[serde(skip)]
-    api_address: Option<IpAddr>,
+    #[serde(default)]
+    control_plane: ControlPlane,
     /// The file that this was read from, for errors.
     #[serde(skip)]
     file: PathBuf,
@@ -122,6 +141,20 @@ pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) address: IpAddr,
     data_dir: Option<String>,
+    /// Whether it only votes, so that the cluster survives the loss of one of two other members.
+    #[serde(default)]
+    pub(crate) witness: bool,
+}
+
+impl Member {
+    fn host(&self) -> Host {
+        Host { name: self.name.clone(), address: self.address }
+    }
+
+    /// A witness runs on no control plane's host.
+    pub(crate) fn topology(&self, of_cluster: Topology) -> Topology {
+        if self.witness { Topology::External } else { of_cluster }
+    }
 }
 
 fn name() -> String {
@@ -191,7 +224,7 @@ impl Description {
         for (file, settings) in added {
             let failed = |error| Failure::error(format!("{}: {error}", file.display()));
             cluster.add(settings);
-            cluster.check_entrance().map_err(failed)?;
+            cluster.check_entrances().map_err(failed)?;
         }
         Ok(cluster)
     }
@@ -202,14 +235,8 @@ impl Description {
         if read.members.is_empty() {
             bail!("members: at least one is needed");
         }
-        if let Some(member) = read.members.iter().find(|member| !is_name(&member.name)) {
-            bail!("members: {:?} is not a name of letters, digits and -_.", member.name);
-        }
-        let balancers = read.balancers.iter().flat_map(|it| &it.hosts).map(|host| &host.name);
-        let mut hosts = read.members.iter().map(|member| &member.name).chain(balancers);
-        let folder = hosts.find(|name| OWN_FOLDERS.contains(&name.as_str()));
-        if let Some(name) = folder.filter(|_| read.certificates.is_some()) {
-            bail!("the name {name:?} is that of a folder for other certificates");
+        if read.servers().is_empty() {
+            bail!("members: all are witnesses, so none would serve clients");
         }
         let names: BTreeSet<_> = read.members.iter().map(|member| &member.name).collect();
         let addresses: BTreeSet<_> = read.members.iter().map(|member| member.address).collect();
@@ -217,7 +244,7 @@ impl Description {
             bail!("members: two have the same name or address");
         }
         read.check_text()?;
-        read.check_entrance()?;
+        read.check_entrances()?;
         Ok(read)
     }
 
@@ -226,58 +253,19 @@ impl Description {
         format!("{scheme}://{}", SocketAddr::new(address, port))
     }
 
-    /// The client URLs of all members.
+    /// The members that serve clients.
+    fn servers(&self) -> Vec<Host> {
+        self.members.iter().filter(|member| !member.witness).map(Member::host).collect()
+    }
+
+    /// The client URLs of all members that serve clients.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(|member| self.url(member.address, self.client_port)).collect()
-    }
-
-    /// The address at which a member serves clients.
-    pub(crate) fn client_address(&self, member: &Member) -> SocketAddr {
-        SocketAddr::new(member.address, self.client_port)
-    }
-
-    /// The address at which a member answers the health checks of balancers.
-    pub(crate) fn metrics_address(&self, member: &Member) -> SocketAddr {
-        SocketAddr::new(member.address, self.metrics_port)
+        self.servers().iter().map(|host| self.url(host.address, self.client_port)).collect()
     }
 
     /// The URL at which an API server reaches the member on its own host.
     pub(crate) fn loopback(&self) -> String {
         self.url(Ipv4Addr::LOCALHOST.into(), self.client_port)
-    }
-
-    /// The URLs at which a member serves clients. If members hold virtual addresses, these are all addresses, because a
-    /// virtual address comes and goes while the member runs.
-    fn listens(&self, member: &Member, topology: Topology) -> Vec<String> {
-        if !self.members_hold_addresses() {
-            return vec![self.url(member.address, self.client_port)];
-        }
-        let all: IpAddr =
-            if self.has_v6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-        self.client_ports(topology).into_iter().map(|port| self.url(all, port)).collect()
-    }
-
-    /// The ports at which members serve clients.
-    pub(crate) fn client_ports(&self, topology: Topology) -> Vec<u16> {
-        let mut ports = vec![self.client_port];
-        // The API server on a control plane's host uses the other port.
-        if self.members_hold_addresses()
-            && topology == Topology::External
-            && self.port() != self.client_port
-        {
-            ports.push(self.port());
-        }
-        ports
-    }
-
-    /// The URLs at which a member answers health checks: on its own host, and of balancers.
-    fn checked(&self, member: &Member) -> Vec<String> {
-        let mut addresses = vec![IpAddr::from(Ipv4Addr::LOCALHOST)];
-        if self.balancers.is_some() {
-            addresses.push(member.address);
-        }
-        let url = |address| format!("http://{}", SocketAddr::new(address, self.metrics_port));
-        addresses.into_iter().map(url).collect()
     }
 
     /// The data directory of a member.
@@ -290,90 +278,17 @@ impl Description {
         &self.data_dir
     }
 
-    /// The flags in the description.
-    pub(crate) fn own_flags(&self) -> &[String] {
-        &self.flags
-    }
-
-    /// A member's command line, without the program.
-    pub(crate) fn flags(&self, member: &Member, topology: Topology) -> Vec<String> {
-        let advertised = self.url(member.address, self.client_port);
-        let peer = self.url(member.address, self.peer_port);
-        let peers = self
-            .members
-            .iter()
-            .map(|member| format!("{}={}", member.name, self.url(member.address, self.peer_port)));
-        let mut flags = vec![
-            format!("--name={}", member.name),
-            format!("--data-dir={}", self.data_dir(member)),
-            format!("--listen-client-urls={}", self.listens(member, topology).join(",")),
-            format!("--advertise-client-urls={advertised}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster={}", peers.collect::<Vec<_>>().join(",")),
-            format!("--initial-cluster-token={}", self.name),
-            format!("--listen-metrics-urls={}", self.checked(member).join(",")),
-            // The value that kubeadm sets for the API server's watch cache.
-            "--watch-progress-notify-interval=5s".to_owned(),
-            format!("--topology={topology}"),
-        ];
-        if let Some(folder) = &self.certificates {
-            for (kind, files, revoked) in
-                [("", "server", "client-crl-file"), ("peer-", "peer", "peer-crl-file")]
-            {
-                flags.extend([
-                    format!("--{kind}cert-file={folder}/{files}.crt"),
-                    format!("--{kind}key-file={folder}/{files}.key"),
-                    format!("--{kind}client-cert-auth=true"),
-                    format!("--{kind}trusted-ca-file={folder}/ca.crt"),
-                ]);
-                if self.revocation_list {
-                    flags.push(format!("--{revoked}={folder}/revoked.crl"));
-                }
-            }
-            flags.extend(self.allowed_peers());
-        }
-        if !self.clients.is_empty() {
-            let balancers = self.balancers.iter().flat_map(|balancers| &balancers.hosts);
-            let balancers = balancers.map(|host| host.address.to_string());
-            let networks: Vec<String> = self.clients.iter().cloned().chain(balancers).collect();
-            flags.push(format!("--client-networks={}", networks.join(",")));
-        }
-        flags.extend(self.mode_flags());
-        flags.extend_from_slice(&self.flags);
-        flags
-    }
-
-    /// The flag that keeps clients' certificates from the peer port. Certificates that lack [`PEER_NAME`] pass by their
-    /// member's name. The names in the files of other tools are unknown, so members then check addresses themselves.
-    fn allowed_peers(&self) -> Option<String> {
-        let is_own =
-            |flag: &String| flag.contains("peer-cert-") || flag.contains("peer-client-cert-file");
-        let is_given = self.flags.iter().any(is_own);
-        let names = self.members.iter().map(|member| member.name.as_str());
-        let names: Vec<&str> = std::iter::once(PEER_NAME).chain(names).collect();
-        (self.revocation_list && !is_given)
-            .then(|| format!("--peer-cert-allowed-hostname={}", names.join(",")))
-    }
-
-    /// Checks that the members would start with their flags. The error names the file.
-    pub(crate) fn verify(&self, topology: Topology) -> Result<()> {
-        let named = |error| anyhow!("{}: {error}", self.file.display());
-        self.verify_flags(topology).map_err(named)
+    /// Adds what follows from the topology, and checks that the members would start with their flags. The error names
+    /// the file.
+    pub(crate) fn settle(mut self, topology: Topology) -> Result<Self> {
+        self.settle_control_plane(topology);
+        let checked = self.check_entrances().and_then(|()| self.check_topology(topology));
+        let checked = checked.and_then(|()| self.verify_flags(topology));
+        checked.map_err(|error| anyhow!("{}: {error}", self.file.display()))?;
+        Ok(self)
     }
 
     fn verify_flags(&self, topology: Topology) -> Result<()> {
-        if let Some(address) = self.api_address.filter(|_| topology == Topology::External) {
-            bail!(
-                "{address} is the address of the API servers, which run on other hosts: give the store one of its own in virtual-addresses"
-            );
-        }
-        let is_open = self.clients.is_empty() && self.certificates.is_none();
-        if is_open && self.members_hold_addresses() {
-            bail!(
-                "virtual-addresses: members then listen on all interfaces, so clients or certificates must be set"
-            );
-        }
         for member in &self.members {
             let flags = self.flags(member, topology);
             let no_file = |_: &std::path::Path| Err(std::io::ErrorKind::NotFound.into());
@@ -404,9 +319,9 @@ mod tests {
         assert!(flags.contains(&"--listen-client-urls=http://[fd00::1]:2379".to_owned()));
         let initial = "--initial-cluster=a=http://10.0.0.1:2380,b=http://[fd00::1]:2380";
         assert!(flags.contains(&initial.to_owned()), "{flags:?}");
-        cluster.verify(Topology::Stacked).unwrap();
+        let cluster = cluster.settle(Topology::Stacked).unwrap();
         assert!(
-            cluster.verify(Topology::External).unwrap_err().to_string().contains("client-networks")
+            cluster.settle(Topology::External).unwrap_err().to_string().contains("client-networks")
         );
     }
 
@@ -417,7 +332,7 @@ mod tests {
         assert!(flags.contains("--listen-peer-urls=https://10.0.0.1:2380"));
         assert!(flags.contains("--peer-trusted-ca-file=/pki/etcd/ca.crt"));
         assert_eq!(flags.matches("http://").count(), 1, "the port for metrics on loopback");
-        cluster.verify(Topology::Stacked).unwrap();
+        cluster.settle(Topology::Stacked).unwrap();
         let ca = "members: [{name: ca, address: 10.0.0.1}]\ncertificates: /pki";
         assert!(Description::parse(ca).unwrap_err().to_string().contains("folder"));
     }
@@ -426,7 +341,7 @@ mod tests {
     fn members_are_named_unless_their_certificates_may_have_other_names() {
         let allowed = |more: &str| {
             let cluster = Description::parse(&format!("{TWO}certificates: /pki\n{more}")).unwrap();
-            cluster.verify(Topology::Stacked).unwrap();
+            let cluster = cluster.settle(Topology::Stacked).unwrap();
             let flags = cluster.flags(&cluster.members[0], Topology::Stacked);
             flags.into_iter().filter(|flag| flag.contains("allowed")).collect::<Vec<_>>()
         };
@@ -439,7 +354,7 @@ mod tests {
     fn what_is_wrong_is_named() {
         let error = |text: &str| {
             let described = Description::parse(text);
-            described.and_then(|cluster| cluster.verify(Topology::Stacked)).unwrap_err().to_string()
+            described.and_then(|cluster| cluster.settle(Topology::Stacked)).unwrap_err().to_string()
         };
         assert!(error("members: []").contains("at least one"));
         assert!(error("members: [{name: a/b, address: 10.0.0.1}]").contains("not a name"));

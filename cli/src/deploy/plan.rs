@@ -74,9 +74,9 @@ impl Plan {
             return Ok(None);
         }
         let members = match (self.members, self.control_planes) {
-            (Some(members), Some(servers)) if !is_external && members > servers => {
+            (Some(members), Some(servers)) if !is_external && members > servers + 1 => {
                 return Err(Failure::bad_args(
-                    "with --topology=stacked, each member needs a control plane's server: use fewer members, or --topology=external",
+                    "with --topology=stacked, each member but one witness needs a control plane's server: use fewer members, or --topology=external",
                 ));
             }
             (Some(members), _) => members,
@@ -125,18 +125,28 @@ fn sizes_as_json() -> String {
 
 impl Design {
     fn servers(&self) -> u32 {
-        let own = if self.topology == Topology::External { self.members } else { 0 };
-        self.control_planes + own + self.balancers.unwrap_or(0) + self.workers
+        self.control_planes + self.store_servers() + self.balancers.unwrap_or(0) + self.workers
+    }
+
+    /// Servers that run only a member. The witness of a stacked cluster shares a balancer's server, if there is one.
+    fn store_servers(&self) -> u32 {
+        match self.topology {
+            Topology::External => self.members,
+            Topology::Stacked => {
+                self.members.saturating_sub(self.control_planes + self.balancers.unwrap_or(0))
+            }
+        }
     }
 
     fn text(&self) -> String {
         let Self { control_planes, members, workers, .. } = self;
         let balancers = self.balancers.unwrap_or(0);
         let mut parts = vec![format!("{control_planes} for the control plane")];
-        if self.topology == Topology::External {
-            parts.push(format!("{members} for the store"));
-        }
-        let others = [(balancers, "to balance connections"), (*workers, "for workloads")];
+        let others = [
+            (self.store_servers(), "for the store"),
+            (balancers, "to balance connections"),
+            (*workers, "for workloads"),
+        ];
         parts.extend(others.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")));
         let mut text = format!("servers: {} ({})\n", self.servers(), parts.join(", "));
         let (majority, survived) = (majority(*members), survived(*members));
@@ -162,7 +172,7 @@ impl Design {
         match self.members {
             1 => advice.push("One member survives no failure: use three.".to_owned()),
             2 => advice.push(
-                "Both members must run, so two are less safe than one. Run a third on another server, for example the balancer's, with --avoid-leadership: it may be small, and then any one of the three may fail."
+                "Both members must run, so two survive no failure. Add a third on the balancer's server or far away, with `witness: true` in the description for `kvctl generate`. It gets --avoid-leadership and serves no clients, and then any one of the three may fail."
                     .to_owned(),
             ),
             members if members % 2 == 0 => advice.push(format!(
@@ -227,6 +237,8 @@ mod tests {
             text.contains("2 must agree, so 0 may fail") && text.contains("--avoid-leadership")
         );
         assert!(text.contains("only balancer"));
+        assert_eq!(design("--masters 2 --members 3 --balancers 1 --workers 2").servers(), 5);
+        assert_eq!(design("--masters 2 --members 3").servers(), 3);
         assert!(design("--nodes 3 --balancers 2").advice().is_empty());
         assert!(design("--nodes 4").advice()[0].contains("no more failures than 3"));
     }

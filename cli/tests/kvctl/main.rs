@@ -5,6 +5,7 @@
 mod answers;
 mod command_line;
 mod completion;
+mod control_plane;
 mod diagnosis;
 mod examples;
 mod generated;

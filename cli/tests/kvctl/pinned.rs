@@ -29,6 +29,15 @@ const VIPS: &str =
     "virtual-addresses: [{address: 10.0.0.20, router-id: 7}, {address: 'fd00::20', strict: true}]";
 const BIRD: &str = "address-manager: bird\nbgp:\n  as-number: 1\n  \
     routers: [{address: 10.0.0.254, as-number: 2}, {address: 'fd00::fe', as-number: 3}]";
+const PUBLIC: &str = "public: true";
+const PLANE: &str = "control-plane:\n  virtual-addresses: [{address: 10.0.0.21}]";
+const HOSTS: &str = "  hosts: [{name: cp, address: 10.0.0.5}]";
+const API_HAPROXY: &str = "  balancers: {program: haproxy, hosts: [{name: lb, address: 10.0.0.9}]}";
+const API_NGINX: &str = "  balancers: {program: nginx, hosts: [{name: lb, address: 10.0.0.9}]}";
+const API_ENVOY: &str = "  balancers: {program: envoy, hosts: [{name: lb, address: 10.0.0.9}]}";
+const METALLB: &str = "control-plane: {cloud-balancer: {provider: metallb, address: 10.0.0.22}}";
+const PATHS: &str =
+    "flags: [--wal-dir=/fast/wal, --backup-to=file:///mnt/kvd, --log-outputs=/kvd.log]";
 const TEXT: &str = "program: /my bin/kvd\nimage: registry:5000/my/kvd\ndata-dir: '/a: \"100%\" {{ b }}'\n\
     flags: [--cors, '#$(A)<$$b>', --quota-backend-bytes=-1, --enable-pprof]";
 
@@ -40,11 +49,11 @@ const CASES: &[(&str, &str, &[&str])] = &[
     ("haproxy by path", "stacked", &[TWO, TLS, HAPROXY, PATH, VIPS]),
     ("haproxy without a revocation list", "stacked", &[ONE, TLS, HAPROXY, PATH, "revocation-list: false"]),
     ("haproxy by subdomain", "stacked", &[TWO, TLS, HAPROXY, DOMAIN]),
-    ("nginx", "stacked", &[ONE, NGINX, "cloud-balancer: {provider: aws}"]),
+    ("nginx", "stacked", &[ONE, PUBLIC, NGINX, "cloud-balancer: {provider: aws}"]),
     ("nginx by subdomain", "external", &[TWO, TLS, CLIENTS, NGINX, DOMAIN, VIPS]),
-    ("envoy", "stacked", &[ONE, ENVOY, "cloud-balancer: {provider: aws, internal: false}"]),
+    ("envoy", "stacked", &[ONE, PUBLIC, ENVOY, "cloud-balancer: {provider: aws, internal: false}"]),
     ("envoy by subdomain", "external", &[TWO, TLS, CLIENTS, ENVOY, DOMAIN, VIPS]),
-    ("ipvs", "stacked", &[ONE, IPVS, VIP, "cloud-balancer: {provider: gcp}"]),
+    ("ipvs", "stacked", &[ONE, PUBLIC, IPVS, VIP, "cloud-balancer: {provider: gcp}"]),
     ("ipvs with clients", "external", &[ONE, CLIENTS, IPVS, VIP, "port: 6443"]),
     ("keepalived", "stacked", &[TWO, CLIENTS, VIPS, "cloud-balancer: {provider: azure}"]),
     ("pacemaker", "external", &[TWO, CLIENTS, VIPS, "address-manager: pacemaker", "port: 6443"]),
@@ -53,7 +62,12 @@ const CASES: &[(&str, &str, &[&str])] = &[
     ("vip", "external", &[ONE, CLIENTS, VIP, "address-manager: kvd"]),
     ("bird with IPv6", "stacked", &[TWO, TLS, VIPS, BIRD, "cloud-balancer: {provider: azure, internal: false}"]),
     ("text", "stacked", &[ONE, TEXT, TLS, VIP, "address-manager: kvd", "cloud-balancer: {provider: openstack}"]),
-    ("v1beta3", "stacked --kubeadm=v1beta3", &[ONE, TEXT, "cloud-balancer: {provider: gcp, internal: false}"]),
+    ("v1beta3", "stacked --kubeadm=v1beta3", &[ONE, PUBLIC, TEXT, "cloud-balancer: {provider: gcp, internal: false}"]),
+    ("both behind haproxy", "external", &[ONE, TLS, HAPROXY, PATH, VIP, PLANE, HOSTS, API_HAPROXY]),
+    ("API servers behind nginx", "stacked", &[ONE, PLANE, API_NGINX, "address-manager: pacemaker"]),
+    ("API servers behind envoy", "stacked", &[ONE, PLANE, API_ENVOY, BIRD]),
+    ("vip without a member", "external", &[ONE, TLS, PLANE, HOSTS, "address-manager: kvd"]),
+    ("metallb and paths", "stacked", &[ONE, METALLB, PATHS]),
 ];
 
 #[test]
@@ -96,6 +110,7 @@ fn generate(flags: &str, description: &str) -> Result<Vec<(String, String)>> {
     ensure!(output.status.success(), "{description}\n{}", String::from_utf8_lossy(&output.stderr));
     let read = |name: &str| {
         let text = fs::read_to_string(directory.path().join(name))?;
+        let text = if name.ends_with("authkey") { format!("{} bytes", text.len()) } else { text };
         let text = text.replace(concat!("kvd:", env!("CARGO_PKG_VERSION")), "kvd:VERSION");
         let tag = format!("{}-kvd.{}", kvd_config::ETCD_VERSION, env!("CARGO_PKG_VERSION"));
         let text = text.replace(&tag, "VERSION");

@@ -94,10 +94,13 @@ service:
   # Networks that may use the load balancer, such as 10.0.0.0/8.
   loadBalancerSourceRanges: []
 
-# Encryption of the ports for clients and for members. A port is encrypted if it has a secret or an issuer.
+# Encryption of the ports for clients and for members. A port is encrypted if it has secrets or an issuer.
 tls:
   clients:
-    # Secret with tls.crt, tls.key and ca.crt. With an issuer, cert-manager writes it.
+    # Each member has a secret with tls.crt, tls.key and ca.crt: PREFIX-0, PREFIX-1 and so on. With an issuer, cert-manager
+    # writes them, by default as NAME-clients-tls-0 and so on.
+    secretPrefix: ""
+    # One such secret for all members, in place of secretPrefix.
     secretName: ""
     # Issuer of cert-manager: {name: NAME, kind: Issuer or ClusterIssuer}.
     issuer: {}
@@ -107,6 +110,7 @@ tls:
     requireCertificates: true
   # Use another authority than that of the clients: whoever has a member's certificate can change all data.
   peers:
+    secretPrefix: ""
     secretName: ""
     issuer: {}
 

@@ -96,7 +96,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
                 return Ok(Ending::Stopped);
             }
         };
-        refuse_lone_data(&config, &node)?;
+        refuse_lone_data(&config, &node).await?;
         let metrics = Arc::new(metrics(&config, &node, &meters));
         let stop_listening = Shutdown::new();
         let mut serving = ports.serve(&config, &node, &metrics, &shutdown, &stop_listening)?;
@@ -190,11 +190,11 @@ async fn open_ports(
 }
 
 /// A member with data ignores `--initial-cluster`. So hosts that each began alone would go on as separate clusters.
-fn refuse_lone_data(config: &Config, node: &Node) -> anyhow::Result<()> {
+async fn refuse_lone_data(config: &Config, node: &Node) -> anyhow::Result<()> {
     let (listed, directory) = (config.initial_cluster.len(), config.data_dir.display());
     let is_meant = !config.is_initial_cluster_strict || config.force_new_cluster;
     anyhow::ensure!(
-        is_meant || listed <= 1 || !node.has_always_been_alone(),
+        is_meant || listed <= 1 || !node.has_always_been_alone().await,
         "--initial-cluster lists {listed} members, but {directory} has the data of a cluster of one. \
          To start a new cluster, move `member` out of that directory. \
          To keep the data, list only this member, and add the others with `kvctl member add`"

@@ -1,9 +1,10 @@
 //! `kvd vip`: gives a virtual address to one of several hosts, by a record in the store itself.
 //!
-//! Each host asks only the member beside it, so a host whose member cannot write gives the address up. Linux removes the
+//! A host that cannot write to the store gives the address up, and so does one whose own service is not ready. Linux removes the
 //! address when the record is no longer renewed, even if this program was killed or stopped.
 
 mod address;
+mod readiness;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use kvd_client::{Client, Options, Tls};
 use kvd_net::shutdown::Shutdown;
 
 use self::address::Address;
+use self::readiness::Readiness;
 use crate::{become_service, block_on, duration};
 
 /// The shortest time after which another host may take over: Linux counts an address's remaining time in seconds.
@@ -24,7 +26,7 @@ const BACKOFF: Duration = Duration::from_secs(1);
 
 /// Gives a virtual IP address to one of the hosts on which this command runs.
 ///
-/// Start it as root on each host that runs a member. It needs the programs ip and arping.
+/// Start it as root on each host that may hold the address. It needs the programs ip and arping.
 #[derive(Debug, clap::Parser)]
 #[command(name = "kvd vip")]
 pub(crate) struct Flags {
@@ -34,9 +36,12 @@ pub(crate) struct Flags {
     /// Its network interface; by default the one with the route to the address
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
-    /// Addresses of the member on this host, separated by commas
+    /// Addresses of the member on this host, or else of all members, separated by commas
     #[arg(long, default_value = "http://127.0.0.1:2379", value_delimiter = ',', action = clap::ArgAction::Set)]
     endpoints: Vec<String>,
+    /// Hold the address only while this URL responds with success, such as an API server's /readyz; needs curl
+    #[arg(long, value_name = "URL")]
+    ready_url: Option<String>,
     /// Another host takes the address over if its holder is silent for this long
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     lease_duration: Duration,
@@ -89,9 +94,16 @@ async fn hold(flags: &Flags, options: Options, shutdown: &Shutdown) -> anyhow::R
     let identity = format!("{}_{:016x}", host.trim(), rand::random::<u64>());
     let lease = KubeLease::new(&client, format!("vip/{}", flags.address), identity, times)?;
     tracing::info!(address = %flags.address, interface = address.interface(), "waiting for the address");
+    let service = Readiness(flags.ready_url.clone());
     loop {
+        tokio::select! {
+            ready = service.until_ready() => ready?,
+            () = shutdown.begun() => return Ok(()),
+        }
+        let mut failed = std::pin::pin!(service.until_failed());
         let leadership = tokio::select! {
             leadership = lease.acquire() => leadership,
+            () = &mut failed => continue,
             () = shutdown.begun() => return Ok(()),
         };
         let leadership = match leadership {
@@ -103,7 +115,7 @@ async fn hold(flags: &Flags, options: Options, shutdown: &Shutdown) -> anyhow::R
             }
         };
         tracing::info!(address = %flags.address, "this host holds the address");
-        let held = keep(&address, &leadership, times.retry_period, shutdown).await;
+        let held = keep(&address, &leadership, times.retry_period, shutdown, failed).await;
         address.remove().await;
         tracing::info!(address = %flags.address, "this host released the address");
         if let Err(error) = leadership.release().await {
@@ -122,12 +134,14 @@ async fn keep(
     leadership: &KubeLeadership,
     pause: Duration,
     shutdown: &Shutdown,
+    mut failed: impl Future<Output = ()> + Unpin,
 ) -> anyhow::Result<()> {
     address.set(leadership.held_until()).await?;
     address.announce();
     loop {
         tokio::select! {
             () = leadership.lost() => return Ok(()),
+            () = &mut failed => return Ok(()),
             () = shutdown.begun() => return Ok(()),
             () = tokio::time::sleep(pause) => address.set(leadership.held_until()).await?,
         }

@@ -1,29 +1,20 @@
 //! Upgrades and rollbacks keep the quorum, with the real Helm, API server and controllers. The test does the kubelet's
 //! work: it says which pods are ready. The tag of a pod's image shows which revision it runs.
 
-use std::fs;
-use std::process::Command;
-
 use anyhow::{Result, ensure};
-use kvd_cluster::{Member, Plan};
-use kvd_kit::cluster::{Cluster, Program, loopback_network};
-use kvd_kit::{programs, running, wait};
-use serde_json::{Value, json};
-use tempfile::TempDir;
+use kvd_kit::wait;
+use serde_json::json;
 
-/// A release whose chart has no guards.
-const RELEASED: &str = "a91b04f";
+use super::kubernetes::{Kubernetes, PODS};
 
 const CONTROLLER: &str = "system:serviceaccount:kube-system:statefulset-controller";
-const PODS: &str = "/api/v1/namespaces/default/pods";
 
 #[test]
 fn no_rollout_takes_the_quorum() -> Result<()> {
     let kubernetes = Kubernetes::start()?;
-    let logs = || kubernetes.processes.iter().map(Member::tail).collect::<Vec<_>>().join("\n");
     rollouts(&kubernetes).map_err(|error| {
         let state = kubernetes.state().unwrap_or_else(|error| error.to_string());
-        error.context(state).context(logs())
+        error.context(state).context(kubernetes.logs())
     })
 }
 
@@ -86,103 +77,16 @@ fn rollouts(kubernetes: &Kubernetes) -> Result<()> {
     kubernetes.starts(2, "4")?;
 
     kubernetes.run("kubectl", "scale statefulset kvd --replicas=0")?;
-    wait::until("all pods are gone", || Ok(kubernetes.call(PODS, &[])?["items"] == json!([])))
-}
+    wait::until("all pods are gone", || Ok(kubernetes.call(PODS, &[])?["items"] == json!([])))?;
 
-/// A control plane without nodes.
-struct Kubernetes {
-    processes: Vec<Member>,
-    _store: Cluster,
-    directory: TempDir,
-    url: String,
+    kubernetes.upgrade("--set deployment.admissionPolicy=false")?;
+    let policies = "get validatingadmissionpolicy,validatingadmissionpolicybinding --output=name";
+    let left = kubernetes.run("kubectl", policies)?;
+    ensure!(left.is_empty(), "{left}");
+    Ok(())
 }
 
 impl Kubernetes {
-    fn start() -> Result<Self> {
-        let store = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
-        let (endpoint, address) = (store.endpoints().join(","), loopback_network() + "1");
-        let (directory, url) = (tempfile::tempdir()?, format!("https://{address}:6443"));
-        let mut this = Self { processes: Vec::new(), _store: store, directory, url };
-        let directory = this.directory.path().to_owned();
-        this.run(
-            "openssl",
-            &format!(
-                "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=api \
-                 -addext subjectAltName=IP:{address} -keyout api.key -out api.crt"
-            ),
-        )?;
-        let file = |name: &str| directory.join(name).display().to_string();
-        let (key, certificate, tokens) = (file("api.key"), file("api.crt"), file("tokens"));
-        fs::write(&tokens, "secret,admin,admin,system:masters\n")?;
-        let config = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "a",
-            "clusters": [{"name": "a", "cluster": {"server": this.url, "certificate-authority": certificate}}],
-            "users": [{"name": "a", "user": {"token": "secret"}}],
-            "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
-        });
-        fs::write(file("config"), config.to_string())?;
-
-        let mut git = programs::command(programs::find("git")?);
-        git.current_dir(programs::workspace()).args(["archive", "--prefix=released/", "--output"]);
-        succeed(git.arg(file("released.tar")).arg(format!("{RELEASED}:server/packaging/helm")))?;
-        this.run("tar", "-xf released.tar")?;
-        let chart = programs::workspace().join("server/packaging/helm");
-        std::os::unix::fs::symlink(chart, file("chart"))?;
-
-        this.spawn(
-            "kube-apiserver",
-            &format!(
-                "--etcd-servers={endpoint} --bind-address={address} --advertise-address={address} \
-                 --endpoint-reconciler-type=none --tls-cert-file={certificate} --tls-private-key-file={key} \
-                 --service-account-issuer=api --service-account-key-file={certificate} \
-                 --service-account-signing-key-file={key} --service-cluster-ip-range=10.96.0.0/16 \
-                 --authorization-mode=RBAC --token-auth-file={tokens} --disable-admission-plugins=ServiceAccount"
-            ),
-        )?;
-        this.processes[0].wait_log_for("Serving securely", wait::TIMEOUT)?;
-        wait::ok("the API server is ready", || this.curl("/readyz", &[]))?;
-        this.spawn(
-            "kube-controller-manager",
-            &format!(
-                "--kubeconfig={} --controllers=statefulset,disruption --use-service-account-credentials \
-                 --leader-elect=false --secure-port=0",
-                file("config")
-            ),
-        )?;
-        Ok(this)
-    }
-
-    fn spawn(&mut self, name: &str, flags: &str) -> Result<()> {
-        let (mut program, none) = (programs::command(programs::find(name)?), String::new);
-        program.env("NO_PROXY", "*");
-        let mut plan = Plan::new(program, name.to_owned(), none().into(), none(), none());
-        plan.arguments = flags.split_whitespace().map(str::to_owned).collect();
-        self.processes.push(plan.start()?);
-        Ok(())
-    }
-
-    fn command(&self, name: &str) -> Result<Command> {
-        let (mut command, home) = (programs::command(programs::find(name)?), self.directory.path());
-        command.current_dir(home).env("HOME", home).env("KUBECONFIG", home.join("config"));
-        command.env("no_proxy", "*").env("NO_PROXY", "*");
-        Ok(command)
-    }
-
-    fn run(&self, name: &str, line: &str) -> Result<String> {
-        succeed(self.command(name)?.args(line.split_whitespace()))
-    }
-
-    /// For polling, because kubectl needs ten times the CPU time.
-    fn curl(&self, path: &str, flags: &[&str]) -> Result<String> {
-        let mut curl = self.command("curl")?;
-        curl.args(["-sS", "--fail-with-body", "--cacert", "api.crt", "--oauth2-bearer", "secret"]);
-        succeed(curl.args(flags).arg(format!("{}{path}", self.url)))
-    }
-
-    fn call(&self, path: &str, flags: &[&str]) -> Result<Value> {
-        Ok(serde_json::from_str(&self.curl(path, flags)?)?)
-    }
-
     /// Lists the pods and budgets, which explain why a rollout waits.
     fn state(&self) -> Result<String> {
         self.run(
@@ -262,12 +166,4 @@ impl Kubernetes {
             Ok(self.curl(path, &[])?.contains(&format!("delete Pod kvd-{pod} ")))
         })
     }
-}
-
-/// The standard output of a command that must succeed.
-fn succeed(command: &mut Command) -> Result<String> {
-    let output = running::output(command, b"")?;
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    ensure!(output.status.success(), "{command:?}: {stdout}{stderr}");
-    Ok(stdout.into_owned())
 }

@@ -1,8 +1,9 @@
-//! Settings of balancers and virtual addresses in the files of other tools: a kubeconfig, and Konvoy's `cluster.yaml`
-//! and `inventory.yaml`.
+//! Settings of the control plane in the files of other tools: a kubeconfig, Konvoy's `cluster.yaml` and `inventory.yaml`,
+//! and a bundle of Charmed Kubernetes.
 //!
 //! These files say much more, which is ignored.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU8;
 
@@ -11,14 +12,14 @@ use serde::{Deserialize, Deserializer};
 
 use super::{CloudBalancer, Provider, VirtualAddress};
 
-/// The settings that a cluster takes from such a file.
+/// The settings that a control plane takes from such a file.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     /// The port of balancers and virtual addresses.
     pub(super) port: Option<u16>,
     /// The name of a balancer.
     pub(super) name: Option<String>,
-    pub(super) address: Option<VirtualAddress>,
+    pub(super) addresses: Vec<VirtualAddress>,
     pub(super) cloud: Option<CloudBalancer>,
 }
 
@@ -29,6 +30,14 @@ struct Document {
     clusters: Option<Vec<Entry>>,
     spec: Option<Spec>,
     all: Option<Inventory>,
+    applications: Option<BTreeMap<String, Option<Application>>>,
+}
+
+/// An application in a bundle of Charmed Kubernetes.
+#[derive(Deserialize)]
+struct Application {
+    charm: Option<String>,
+    options: Option<BTreeMap<String, serde_json::Value>>,
 }
 
 /// The group of all hosts in Konvoy's inventory.
@@ -109,7 +118,9 @@ pub(super) fn control_plane_endpoint(texts: &[String]) -> Option<String> {
 
 /// Reads the settings, or returns `None` if this is not such a file. `endpoint` is the [`control_plane_endpoint`].
 pub(super) fn parse(text: &str, endpoint: Option<&str>) -> Result<Option<Settings>> {
-    let is_foreign = |it: &Document| it.kind.is_some() || it.clusters.is_some() || it.all.is_some();
+    let is_foreign = |it: &Document| {
+        it.kind.is_some() || it.clusters.is_some() || it.all.is_some() || it.applications.is_some()
+    };
     // `Description::parse` reports the errors of a description.
     let Ok(documents) = serde_saphyr::from_multiple::<Document>(text) else { return Ok(None) };
     if !documents.iter().any(is_foreign) {
@@ -123,12 +134,16 @@ pub(super) fn parse(text: &str, endpoint: Option<&str>) -> Result<Option<Setting
         if let Some(endpoint) = document.all.and(endpoint) {
             settings.enter_at(endpoint, None)?;
         }
+        for (name, application) in document.applications.into_iter().flatten() {
+            application.map_or(Ok(()), |application| settings.take_options(&name, application))?;
+        }
         let Some(spec) = document.spec else { continue };
         if let Some(elb) = spec.aws.and_then(|aws| aws.elb) {
             settings.port = settings.port.or(elb.api_server_port);
-            // Konvoy's default is a public balancer. That suits an API server, but not a store.
+            // A balancer is public only if the file says so, whatever Konvoy's default is.
             let internal = elb.internal.unwrap_or(true);
-            settings.cloud = Some(CloudBalancer { provider: Provider::Aws, internal });
+            settings.cloud =
+                Some(CloudBalancer { provider: Provider::Aws, internal, address: None });
         }
         if let Some(plane) = spec.kubernetes.and_then(|kubernetes| kubernetes.control_plane)
             && let Some(endpoint) = endpoint
@@ -140,6 +155,33 @@ pub(super) fn parse(text: &str, endpoint: Option<&str>) -> Result<Option<Setting
 }
 
 impl Settings {
+    /// Takes over the options of the charms that lead to API servers. Other charms have options of the same names.
+    fn take_options(&mut self, name: &str, application: Application) -> Result<()> {
+        let charm = application.charm.as_deref().unwrap_or(name);
+        let is_balancer = charm.contains("kubeapi-load-balancer");
+        let others = ["kubernetes-control-plane", "kubernetes-master", "keepalived"];
+        if !is_balancer && !others.iter().any(|it| charm.contains(it)) {
+            return Ok(());
+        }
+        let options = application.options.unwrap_or_default();
+        let words = |option: &str| {
+            options.get(option).and_then(|it| it.as_str()).unwrap_or_default().split_whitespace()
+        };
+        for word in words("ha-cluster-vip").chain(words("virtual_ip")) {
+            let address = word.parse().map_err(|_| anyhow!("{name}: {word:?} is no IP address"))?;
+            let (interface, router_id) = (None, None);
+            self.addresses.push(VirtualAddress { address, interface, router_id, strict: false });
+        }
+        let mut names = ["ha-cluster-dns", "vip_hostname", "loadbalancer-ips"].into_iter();
+        let found = names.find_map(|option| words(option).next());
+        self.name = self.name.take().or(found.map(str::to_owned));
+        if let Some(port) = options.get("port").filter(|_| is_balancer) {
+            let port = port.as_u64().and_then(|port| u16::try_from(port).ok());
+            self.port = Some(port.ok_or_else(|| anyhow!("{name}: the option port is no port"))?);
+        }
+        Ok(())
+    }
+
     /// Takes over an endpoint, such as `https://balancer.example:6443` or `10.0.0.20:6443`. With settings for
     /// keepalived, it is a virtual address.
     fn enter_at(&mut self, endpoint: &str, keepalived: Option<Keepalived>) -> Result<()> {
@@ -148,16 +190,21 @@ impl Settings {
         let authority = authority.split('/').next().unwrap_or_default();
         let authority: http::uri::Authority =
             authority.parse().map_err(|_| wrong("is not an address with a port"))?;
-        self.port = self.port.or(authority.port_u16());
+        let implied = endpoint.starts_with("https://").then_some(443);
+        self.port = self.port.or(authority.port_u16()).or(implied);
         let host = authority.host().trim_matches(['[', ']']);
         match keepalived {
-            None => self.name = Some(host.to_owned()),
+            None => self.name = self.name.take().or_else(|| Some(host.to_owned())),
             Some(Keepalived { interface, vrid }) => {
                 let address: IpAddr =
                     host.parse().map_err(|_| wrong("needs an IP address for keepalived"))?;
                 let router_id = vrid;
-                self.address =
-                    Some(VirtualAddress { address, interface, router_id, strict: false });
+                self.addresses.push(VirtualAddress {
+                    address,
+                    interface,
+                    router_id,
+                    strict: false,
+                });
             }
         }
         Ok(())
@@ -186,14 +233,14 @@ mod tests {
     #[test]
     fn keepalived_is_off_unless_it_is_named() {
         let off = plane("");
-        assert!(off.address.is_none() && off.name.as_deref() == Some("10.0.50.20"));
+        assert!(off.addresses.is_empty() && off.name.as_deref() == Some("10.0.50.20"));
         for defaults in ["      keepalived: {}\n", "      keepalived:\n        # vrid: 51\n"] {
-            let address = plane(defaults).address.unwrap();
+            let address = plane(defaults).addresses.remove(0);
             assert_eq!(address.address.to_string(), "10.0.50.20");
             assert!(address.interface.is_none() && address.router_id.is_none());
         }
         let given = plane("      keepalived:\n        interface: ens20f0\n        vrid: 51\n");
-        let address = given.address.unwrap();
+        let address = &given.addresses[0];
         assert_eq!((given.port, address.interface.as_deref()), (Some(6443), Some("ens20f0")));
         assert_eq!(address.router_id.map(NonZeroU8::get), Some(51));
     }
@@ -220,7 +267,7 @@ mod tests {
                  kind: ClusterConfiguration\n\
                  spec: {{kubernetes: {{controlPlane: {{keepalived: {{}}, controlPlaneEndpointOverride: '{given}'}}}}}}"
             ));
-            settings.address.unwrap().address.to_string()
+            settings.addresses[0].address.to_string()
         };
         assert_eq!(["", "10.0.50.2:6443"].map(address), ["10.0.50.1", "10.0.50.2"]);
     }

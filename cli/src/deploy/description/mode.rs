@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::{Description, Member, Program, is_name};
+use super::{Description, Program, is_name};
 
 /// The common name in the certificate with which balancers connect to members in the mode `path`.
 pub(crate) const GATEWAY: &str = "kvd-gateway";
@@ -33,8 +33,8 @@ impl Description {
     }
 
     /// The host name by which clients reach a certain member through the balancers.
-    pub(crate) fn name_in_domain(&self, member: &Member) -> Option<String> {
-        Some(format!("{}.{}", member.name, self.domain_of_members()?))
+    pub(crate) fn name_in_domain(&self, member: &str) -> Option<String> {
+        Some(format!("{member}.{}", self.domain_of_members()?))
     }
 
     /// The flags that tell members of the mode.
@@ -66,7 +66,9 @@ impl Description {
             Mode::Path if folder.contains('\'') => {
                 "haproxy cannot read a folder of certificates with a quote in its name"
             }
-            Mode::Subdomain if self.uses_ipvs() => "ipvs reads no names, so it takes no domain",
+            Mode::Subdomain if self.store().uses_ipvs() => {
+                "ipvs reads no names, so it takes no domain"
+            }
             Mode::Subdomain if self.domain().is_none() => "the mode subdomain needs a domain",
             _ => return Ok(()),
         };

@@ -1,18 +1,27 @@
 //! `generate`: writes all files that a cluster needs, from one short description: files to start each member by systemd
-//! or as a static pod, files that connect Kubernetes to the members, and files for balancers and virtual addresses.
+//! or as a static pod, files that connect Kubernetes to the members, and files for the balancers and virtual addresses of
+//! the members and of the API servers.
 //!
 //! The text of each file is a template in `../templates`. All files agree, because they are rendered from one set of
 //! values.
 
+mod entrances;
 mod files;
+mod mounts;
 mod render;
 mod values;
+mod warnings;
 
-use std::fs;
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use kvd_config::Topology;
+use ring::rand::{SecureRandom as _, SystemRandom};
 
 use self::values::Kubeadm;
 use super::description::{self, Description};
@@ -20,6 +29,12 @@ use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Outcome;
+
+/// The file with the secret that Corosync's hosts share.
+const COROSYNC_KEY: &str = "authkey";
+
+/// The file with the store's Service.
+const SERVICE: &str = "service.yaml";
 
 /// Generate files for systemd, kubeadm, load balancers and virtual IP addresses
 #[derive(Args)]
@@ -53,19 +68,48 @@ impl Run for Generate {
         };
         let cluster = Description::read(&self.files)?;
         let explained = |error: anyhow::Error| Failure::error(format!("{error:#}"));
-        cluster.verify(self.topology).map_err(explained)?;
-        let values = values::of(&cluster, self.topology, self.kubeadm);
+        let cluster = cluster.settle(self.topology).map_err(explained)?;
+        let mut values = values::of(&cluster, self.topology, self.kubeadm);
+        values["corosync_key"] = self.corosync_key(&cluster)?.into();
         let files = files::all(&cluster, self.topology, values).map_err(explained)?;
-        let mut written = String::new();
+        let (mut written, mut warnings) = (String::new(), warnings::all(&cluster, self.topology));
+        if self.output.join(SERVICE).exists() && !files.iter().any(|(name, _)| name == SERVICE) {
+            warnings.push(format!(
+                "{SERVICE} is not of this run; if it opens the store, delete it, and the Service kvd in kube-system"
+            ));
+        }
         for (name, content) in files {
             let path = self.output.join(name);
             let folder = path.parent().unwrap_or(&self.output);
             fs::create_dir_all(folder).map_err(|error| failed(folder, &error))?;
-            fs::write(&path, content).map_err(|error| failed(&path, &error))?;
+            let mode = if path.ends_with(COROSYNC_KEY) {
+                0o600
+            } else if content.starts_with("#!/bin/sh") {
+                0o777
+            } else {
+                0o666
+            };
+            let file =
+                OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&path);
+            file.and_then(|mut file| file.write_all(content.as_bytes()))
+                .map_err(|error| failed(&path, &error))?;
             written.push_str(&format!("{}\n", path.display()));
         }
-        let mut warnings = cluster.weak_points();
-        warnings.extend(values::tag_warning(&cluster, self.topology));
         Ok(Outcome { stderr: warnings, ..Outcome::printed(written) })
+    }
+}
+
+impl Generate {
+    /// The key of an earlier run, because hosts with different keys do not hear each other; or else a new one.
+    fn corosync_key(&self, cluster: &Description) -> Result<String, Failure> {
+        let read = |host: &str| fs::read_to_string(self.output.join(host).join(COROSYNC_KEY)).ok();
+        let mut earlier = cluster.holders().into_iter().filter_map(|host| read(&host.name));
+        if let Some(key) = earlier.find(|key| !key.trim().is_empty()) {
+            return Ok(key.trim().to_owned());
+        }
+        let mut bytes = [0; 192];
+        let filled = SystemRandom::new().fill(&mut bytes);
+        filled.map_err(|_| Failure::error("the system has no random numbers"))?;
+        Ok(STANDARD.encode(bytes))
     }
 }

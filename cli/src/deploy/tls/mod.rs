@@ -184,7 +184,7 @@ impl Issue {
         }
         for host in gateways(cluster).filter(|host| selected(host)) {
             vault.share(&format!("{host}/pki/etcd"))?;
-            let names = cluster.entrances();
+            let names = cluster.shared_names();
             let shown = Order { names, for_server: true, for_client: false, ..self.client(host) };
             vault.issue(&format!("{host}/pki/etcd/server"), &shown)?;
             vault.issue(&format!("{host}/pki/etcd/gateway-client"), &self.client(GATEWAY))?;
@@ -205,7 +205,7 @@ impl Issue {
         }
         let label = if self.wildcard { "*" } else { &member.name };
         let own = cluster.domain_of_members().map(|domain| format!("{label}.{domain}"));
-        cluster.entrances().into_iter().chain(own).collect()
+        cluster.shared_names().into_iter().chain(own).collect()
     }
 
     /// Makes the files with which an API server on this host connects.

@@ -164,10 +164,10 @@ impl Node {
     }
 
     /// Whether neither the state nor the log knows of another member, present or removed.
-    pub fn has_always_been_alone(&self) -> bool {
+    pub async fn has_always_been_alone(&self) -> bool {
         let view = self.cluster.view();
         let is_alone = view.membership().1.nodes.len() <= 1 && view.members().removed.is_empty();
-        is_alone && self.cluster.raft.peer_urls().len() == 1
+        is_alone && self.cluster.raft.member_count().await == Some(1)
     }
 
     /// Returns once the store has another revision than this one.

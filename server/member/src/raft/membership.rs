@@ -67,6 +67,13 @@ impl Raft {
         nodes.map(|(id, node)| (MemberId(*id), node.peer_urls.clone())).collect()
     }
 
+    /// The number of members in that membership. Unlike the metrics, it is right from the start on.
+    pub(crate) async fn member_count(&self) -> Option<usize> {
+        let count =
+            self.inner.with_raft_state(|it| it.membership_state.effective().nodes().count());
+        count.await.ok()
+    }
+
     /// The voters in that membership.
     pub(crate) fn voters(&self) -> BTreeSet<MemberId> {
         let metrics = self.inner.metrics();

@@ -16,6 +16,14 @@
 {{- else if .Values.gateway.secretName -}}
 {{- fail "gateway.secretName needs config.highAvailabilityMode path, and tls.clients" -}}
 {{- end -}}
+{{- range $port, $tls := .Values.tls -}}
+{{- if and $tls.secretName $tls.secretPrefix -}}
+{{- fail (printf "tls.%s: secretName and secretPrefix exclude each other" $port) -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.tls.peers.secretPrefix (eq .Values.tls.peers.secretPrefix .Values.tls.clients.secretPrefix) -}}
+{{- fail "tls: clients and peers need different values of secretPrefix" -}}
+{{- end -}}
 {{- with .Values.service -}}
 {{- if and .nodePort (eq .type "ClusterIP") -}}
 {{- fail "service.nodePort needs service.type NodePort or LoadBalancer" -}}

@@ -4,6 +4,8 @@ environment has what differs. */}}
 {{- $own := dict "root" . "pod" "$(POD_NAME)" -}}
 {{- $clients := include "kvd.secret" (dict "root" . "port" "clients") -}}
 {{- $peers := include "kvd.secret" (dict "root" . "port" "peers") -}}
+{{- $clientFiles := include "kvd.certificates" (dict "root" . "port" "clients") -}}
+{{- $peerFiles := include "kvd.certificates" (dict "root" . "port" "peers") -}}
 {{- $listen := .Values.config.listenAddress -}}
 - --name=$(POD_NAME)
 - --data-dir=/var/lib/kvd/data
@@ -21,21 +23,21 @@ environment has what differs. */}}
 {{- end }}
 {{- end }}
 {{- if $clients }}
-- --cert-file=/etc/kvd/clients/tls.crt
-- --key-file=/etc/kvd/clients/tls.key
+- --cert-file={{ $clientFiles }}/tls.crt
+- --key-file={{ $clientFiles }}/tls.key
 {{- if .Values.tls.clients.requireCertificates }}
 - --client-cert-auth
-- --trusted-ca-file=/etc/kvd/clients/ca.crt
+- --trusted-ca-file={{ $clientFiles }}/ca.crt
 {{- if include "kvd.gateway-secret" . }}
 - --trusted-proxies=kvd-gateway
 {{- end }}
 {{- end }}
 {{- end }}
 {{- if $peers }}
-- --peer-cert-file=/etc/kvd/peers/tls.crt
-- --peer-key-file=/etc/kvd/peers/tls.key
+- --peer-cert-file={{ $peerFiles }}/tls.crt
+- --peer-key-file={{ $peerFiles }}/tls.key
 - --peer-client-cert-auth
-- --peer-trusted-ca-file=/etc/kvd/peers/ca.crt
+- --peer-trusted-ca-file={{ $peerFiles }}/ca.crt
 {{- if and .Values.tls.peers.issuer.name (not (contains "--peer-cert-allowed" (join " " .Values.config.flags))) }}
 - --peer-cert-allowed-cn=kvd-peer
 {{- end }}

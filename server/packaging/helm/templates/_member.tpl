@@ -39,12 +39,13 @@ spec:
         - name: KVCTL_ENDPOINTS
           value: {{ include "kvd.client-url" (dict "root" . "pod" "$(POD_NAME)") | toJson }}
         {{- if $clients }}
+        {{- $files := include "kvd.certificates" (dict "root" . "port" "clients") }}
         - name: KVCTL_CACERT
-          value: /etc/kvd/clients/ca.crt
+          value: {{ $files }}/ca.crt
         - name: KVCTL_CERT
-          value: /etc/kvd/clients/tls.crt
+          value: {{ $files }}/tls.crt
         - name: KVCTL_KEY
-          value: /etc/kvd/clients/tls.key
+          value: {{ $files }}/tls.key
         {{- end }}
       {{- with .Values.backup.credentialsSecret }}
       envFrom:
@@ -88,13 +89,27 @@ spec:
         {{- end }}
   {{- if or $clients $peers .Values.backup.keySecret .Values.backup.volumeClaim }}
   volumes:
-    {{- with $clients }}
-    - name: clients
-      secret: {secretName: {{ toJson . }}, defaultMode: 0440}
+    {{- range $port, $secret := dict "clients" $clients "peers" $peers }}
+    {{- if (index $.Values.tls $port).secretName }}
+    - name: {{ $port }}
+      secret: {secretName: {{ toJson $secret }}, defaultMode: 0440}
+    {{- else if $secret }}
+    - name: {{ $port }}
+      {{- /* All pods have one template, and a mount with `subPathExpr` would miss renewed certificates. The list has every
+      possible member, so that a new one restarts no other. */}}
+      projected:
+        defaultMode: 0440
+        sources:
+          {{- range $at := until 7 }}
+          - secret:
+              name: {{ printf "%s-%d" $secret $at | toJson }}
+              optional: true
+              items:
+                {{- range list "tls.crt" "tls.key" "ca.crt" }}
+                - {key: {{ . }}, path: {{ printf "%s-%d/%s" (include "kvd.name" $) $at . | toJson }}}
+                {{- end }}
+          {{- end }}
     {{- end }}
-    {{- with $peers }}
-    - name: peers
-      secret: {secretName: {{ toJson . }}, defaultMode: 0440}
     {{- end }}
     {{- with .Values.backup.keySecret }}
     - name: backup-key

@@ -43,14 +43,22 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{- join "\n" $lines -}}
 {{- end -}}
 
-{{/* The secret with the certificate of a port, "clients" or "peers"; empty if the port is not encrypted. */}}
+{{/* The secret with the certificate of a port, "clients" or "peers", or the prefix of the members' own secrets; empty if the
+port is not encrypted. */}}
 {{- define "kvd.secret" -}}
 {{- $tls := index .root.Values.tls .port -}}
 {{- if $tls.secretName -}}
 {{- $tls.secretName -}}
+{{- else if $tls.secretPrefix -}}
+{{- $tls.secretPrefix -}}
 {{- else if $tls.issuer.name -}}
 {{- include "kvd.name" .root }}-{{ .port }}-tls
 {{- end -}}
+{{- end -}}
+
+{{/* The directory of a port's certificate in a pod. */}}
+{{- define "kvd.certificates" -}}
+/etc/kvd/{{ .port }}{{ if not (index .root.Values.tls .port).secretName }}/$(POD_NAME){{ end }}
 {{- end -}}
 
 {{- define "kvd.scheme" -}}
@@ -64,6 +72,11 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 
 {{- define "kvd.client-url" -}}
 {{- include "kvd.scheme" (dict "root" .root "port" "clients") }}://{{ include "kvd.host" . }}:2379
+{{- end -}}
+
+{{/* Not empty if the release has an admission policy. The setting is missing after `--reuse-values` from 0.1.0. */}}
+{{- define "kvd.has-policy" -}}
+{{- if and (ge (int .Values.deployment.replicaCount) 3) (ne (toString .Values.deployment.admissionPolicy) "false") }}true{{ end -}}
 {{- end -}}
 
 {{/* The name of MetalLB's objects. All namespaces share that of MetalLB, so this one is in the name. */}}

@@ -4,16 +4,21 @@
 {{- range $port := list "clients" "peers" }}
 {{- $tls := index $.Values.tls $port }}
 {{- if $tls.issuer.name }}
+{{- $all := until (int $.Values.deployment.replicaCount) }}
+{{- /* One certificate for each member, or one for all if the settings name one secret. */}}
+{{- range $own := empty $tls.secretName | ternary $all (list -1) }}
+{{- $suffix := empty $tls.secretName | ternary (printf "-%d" $own) "" }}
+{{- $owners := empty $tls.secretName | ternary (list $own) $all }}
 {{- $names := list }}
-{{- /* Each member's own name, because members look up the names in a certificate that another one shows. */}}
-{{- range $at := until (int $.Values.deployment.replicaCount) }}
-{{- $names = append $names (include "kvd.host" (dict "root" $ "pod" (printf "%s-%d" (include "kvd.name" $) $at))) }}
+{{- /* The member's own name, because members look up the names in a certificate that another one shows. */}}
+{{- range $at := $owners }}
+{{- $names = append $names (include "kvd.host" (dict "root" $ "pod" (printf "%s-%d" $service $at))) }}
 {{- end }}
 {{- if eq $port "clients" }}
 {{- $names = concat $names (list "localhost") $shared }}
 {{- with $.Values.gateway.domain }}
 {{- $names = append $names . }}
-{{- range $at := until (int $.Values.deployment.replicaCount) }}
+{{- range $at := $owners }}
 {{- $names = append $names (printf "%s-%d.%s" $service $at $.Values.gateway.domain) }}
 {{- end }}
 {{- end }}
@@ -22,11 +27,11 @@
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ print $service "-" $port | toJson }}
+  name: {{ print $service "-" $port $suffix | toJson }}
   labels:
     {{- include "kvd.labels" $ | nindent 4 }}
 spec:
-  secretName: {{ include "kvd.secret" (dict "root" $ "port" $port) | toJson }}
+  secretName: {{ print (include "kvd.secret" (dict "root" $ "port" $port)) $suffix | toJson }}
   issuerRef: {{ toJson $tls.issuer }}
   {{- if eq $port "peers" }}
   # The clients' certificate has the members' host names too, and may have the same CA.
@@ -36,6 +41,7 @@ spec:
   # A member is also a client of the others.
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if and .Values.tls.clients.issuer.name (include "kvd.gateway-secret" .) }}

@@ -7,6 +7,9 @@ metadata:
     {{- include "kvd.labels" . | nindent 4 }}
   annotations:
     checksum/pod: {{ include "kvd.member-checksum" . | toJson }}
+    {{- if include "kvd.has-policy" . }}
+    kvd/admission-policy: "true"
+    {{- end }}
 spec:
   serviceName: {{ include "kvd.members" . | toJson }}
   replicas: {{ toJson .Values.deployment.replicaCount }}

@@ -1,6 +1,14 @@
 {{- /* The controller of StatefulSets deletes pods without asking the disruption budget. This policy makes it wait for the
-budget, also in `helm rollback` and `kubectl rollout restart`. The setting is missing after `--reuse-values` from 0.1.0. */}}
-{{- if and (ge (int .Values.deployment.replicaCount) 3) (ne (toString .Values.deployment.admissionPolicy) "false") }}
+budget, also in `helm rollback` and `kubectl rollout restart`. */}}
+{{- /* Helm keeps the policy when it leaves a release, but deletes a hook of the same name. The mark on the StatefulSet shows
+that the policy exists, without the permission to look for it. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvd.name" .) }}
+{{- $removes := and (eq (toString .Values.deployment.admissionPolicy) "false") (dig "metadata" "annotations" "kvd/admission-policy" "" $running) }}
+{{- if or (include "kvd.has-policy" .) $removes }}
+{{- $fate := dict "helm.sh/resource-policy" "keep" }}
+{{- if $removes }}
+{{- $fate = dict "helm.sh/hook" "post-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- end }}
 {{- $name := printf "%s.%s" (include "kvd.name" .) .Release.Namespace }}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -8,10 +16,9 @@ metadata:
   name: {{ toJson $name }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
-  annotations:
-    # It must also guard a rollback to a chart without it, and API servers do not watch budgets again after they have
-    # stopped. Without the budget, it has no effect.
-    helm.sh/resource-policy: keep
+  # It must also guard a rollback to a chart without it, and API servers do not watch budgets again after they have
+  # stopped. Without the budget, it has no effect.
+  annotations: {{ toJson $fate }}
 spec:
   paramKind: {apiVersion: policy/v1, kind: PodDisruptionBudget}
   matchConstraints:
@@ -52,8 +59,7 @@ metadata:
   name: {{ toJson $name }}
   labels:
     {{- include "kvd.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/resource-policy: keep
+  annotations: {{ toJson $fate }}
 spec:
   policyName: {{ toJson $name }}
   validationActions: [Deny]
