@@ -79,7 +79,8 @@ fn rollouts(kubernetes: &Kubernetes) -> Result<()> {
     kubernetes.run("kubectl", "scale statefulset kvd --replicas=0")?;
     wait::until("all pods are gone", || Ok(kubernetes.call(PODS, &[])?["items"] == json!([])))?;
 
-    kubernetes.upgrade("--set deployment.admissionPolicy=false")?;
+    kubernetes
+        .upgrade("--set deployment.admissionPolicy=false,config.initialClusterState=existing")?;
     let policies = "get validatingadmissionpolicy,validatingadmissionpolicybinding --output=name";
     let left = kubernetes.run("kubectl", policies)?;
     ensure!(left.is_empty(), "{left}");
