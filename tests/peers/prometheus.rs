@@ -217,9 +217,14 @@ fn each_alert_fires_for_its_reason() -> anyhow::Result<()> {
     let promtool = programs::find("promtool")?;
     let folder = programs::workspace().join("server/docs/monitoring");
     let cases = fs::read_to_string(folder.join("alerts_test.yaml"))?;
-    for line in fs::read_to_string(folder.join("alerts.yaml"))?.lines() {
+    let rules = fs::read_to_string(folder.join("alerts.yaml"))?;
+    let runbooks = fs::read_to_string(folder.join("../runbooks.md"))?;
+    for line in rules.lines() {
         if let Some((_, alert)) = line.split_once("- alert: ") {
             ensure!(cases.contains(&format!("alertname=\"{alert}\"")), "{alert} has no case");
+            let link = format!("runbook: runbooks.md#{}\n", alert.to_lowercase());
+            let has_section = runbooks.contains(&format!("## {alert}\n"));
+            ensure!(rules.contains(&link) && has_section, "{alert} has no runbook");
         }
     }
     let tested = Command::new(promtool)

@@ -179,3 +179,66 @@ tests:
       - expr: count by (alertname) (ALERTS{alertname="KvdFilesNearlyUsedUp", alertstate="firing"})
         eval_time: 6m
         exp_samples: [{labels: '{alertname="KvdFilesNearlyUsedUp"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="kvd",namespace="a",instance="0"}', values: '1x9'}
+      - {series: 'up{job="kvd",namespace="a",instance="1"}', values: '0x9'}
+      - {series: 'up{job="kvd",namespace="a",instance="2"}', values: '0x9'}
+      - {series: 'up{job="kvd",namespace="b",instance="0"}', values: '1x9'}
+      - {series: 'up{job="kvd",namespace="b",instance="1"}', values: '1x9'}
+      - {series: 'up{job="kvd",namespace="b",instance="2"}', values: '1x9'}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertname="KvdNoQuorum", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KvdNoQuorum", namespace="a"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="kvd",namespace="a",instance="0"}', values: '1x30'}
+      - {series: 'up{job="kvd",namespace="a",instance="1"}', values: '1x5 stale'}
+      - {series: 'up{job="kvd",namespace="b",instance="0"}', values: '1x30'}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertname="KvdMemberAbsent", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="KvdMemberAbsent", namespace="a"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="kvd",namespace="a",instance="0"}', values: '1x30'}
+      - {series: 'kvd_member_reachable{job="kvd",namespace="a",member="1"}', values: '0x30'}
+      - {series: 'up{job="kvd",namespace="b",instance="0"}', values: '0x30'}
+      - {series: 'kvd_member_reachable{job="kvd",namespace="b",member="1"}', values: '0x30'}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertname="KvdMemberAbsent", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="KvdMemberAbsent", namespace="a"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="kvd",namespace="a",instance="0"}', values: '1x5 stale'}
+      - {series: 'up{job="kvd",namespace="b",instance="0"}', values: '1x30'}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertname="KvdClusterAbsent", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="KvdClusterAbsent", namespace="a"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kvd_sick{instance="a"}', values: '1x9'}
+      - {series: 'kvd_sick{instance="b"}', values: '0x9'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="KvdMemberSick", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="KvdMemberSick"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kvd_damage_repaired_blocks_total{instance="a"}', values: '0x3 1x6'}
+      - {series: 'kvd_damage_repaired_blocks_total{instance="b"}', values: '4x9'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="KvdDamageRepaired", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{alertname="KvdDamageRepaired"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'kvd_tls_certificate_expires_seconds{instance="a"}', values: '86400x9'}
+      - {series: 'kvd_tls_certificate_expires_seconds{instance="b"}', values: '9000000x9'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="KvdCertificateExpires", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="KvdCertificateExpires"}', value: 1}]
