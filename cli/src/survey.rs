@@ -84,14 +84,32 @@ impl<'a> Reader<'a> {
     async fn ask(&self, member: &Member) -> (Seen, Option<Route>) {
         let (route, status) = match self.find(member).await {
             Ok(found) => found,
-            Err(reason) => return (Seen::new(member, Err(reason)), None),
+            Err(reason) => return (self.ask_without_leader(member, reason).await, None),
         };
-        let text = metrics::read(&self.global.encryption, &route.client, &route.endpoint);
-        let text = timeout(self.patience, text).await.ok().and_then(Result::ok);
+        let text = self.metrics(&route.client, &route.endpoint).await;
         let figures = text.map(|text| Figures::parse(&text));
         let id = status.header.unwrap_or_default().member_id;
         let answer = Answer { status, figures, at: self.begun.elapsed() };
         (Seen { id, ..Seen::new(member, Ok(answer)) }, Some(route))
+    }
+
+    pub(crate) async fn metrics(&self, client: &Client, endpoint: &str) -> Option<String> {
+        timeout(self.patience, metrics::read(&self.global.encryption, client, endpoint))
+            .await
+            .ok()?
+            .ok()
+    }
+
+    /// A login needs a quorum, but the metrics need no login. If any member has listed the members, logins work.
+    async fn ask_without_leader(&self, member: &Member, reason: String) -> Seen {
+        let answer = async {
+            let endpoint = member.client_ur_ls.first().filter(|_| member.id == 0)?;
+            let text = self.metrics(&self.client.at(endpoint).ok()?, endpoint).await?;
+            Answer::without_leader(&text, self.begun.elapsed())
+        };
+        let answer = answer.await.ok_or(reason);
+        let header = answer.as_ref().ok().and_then(|answer| answer.status.header);
+        Seen { id: header.map_or(member.id, |it| it.member_id), ..Seen::new(member, answer) }
     }
 
     /// Finds an endpoint at which the member answers. Its own addresses may be out of reach from here, and then one of

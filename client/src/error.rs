@@ -167,10 +167,12 @@ pub(crate) fn describe(status: &Status) -> String {
     if let Some(cause) = told {
         return format!("{message}: {cause}");
     }
-    match causes(status).last().map(ToString::to_string) {
+    let text = match causes(status).last().map(ToString::to_string) {
         Some(cause) if !message.contains(&cause) => format!("{message}: {cause}"),
         _ => message.to_owned(),
-    }
+    };
+    // Scripts look for these words as etcdctl prints them.
+    text.replace("Connection refused", "connection refused")
 }
 
 /// The causes of a status, the nearest first.

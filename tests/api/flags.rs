@@ -34,6 +34,10 @@ fn what_is_slow_is_said() -> anyhow::Result<()> {
     let member = &cluster.members()[0];
     put(member.client_url())?;
     member.wait_log("slow request")?;
+    member.wait_log(r#""code":"Ok","client":"127."#)?;
+    member.wait_log("--warning-apply-duration=1ns")?;
+    http::ask(member.client_url(), "POST", "/v3/kv/compaction", r#"{"revision":"2"}"#)?;
+    member.wait_log(r#""history was compacted","revision":2"#)?;
     member.wait_log("apply request took too long")
 }
 

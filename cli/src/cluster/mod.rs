@@ -7,6 +7,7 @@ mod downgrade;
 mod member;
 mod move_leader;
 mod quota;
+mod recover;
 mod restart;
 
 use crate::command::{Entry, Family};

@@ -21,7 +21,7 @@ const BEHIND_MAX: u64 = 1000;
 /// Pause between two checks.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Do a rolling restart of all members while clients are served
+/// Do a rolling restart of all members, or recover from the loss of the quorum
 #[derive(Args)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct Cluster {
@@ -33,6 +33,7 @@ pub(crate) struct Cluster {
 enum ClusterCommand {
     // The help text is at the type.
     RollingRestart(RollingRestart),
+    Recover(super::recover::Recover),
 }
 
 /// Restart all members one by one, the leader last, while clients are served
@@ -61,6 +62,7 @@ impl Run for Cluster {
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         match self.command {
             ClusterCommand::RollingRestart(restart) => restart.run(global).await,
+            ClusterCommand::Recover(recover) => recover.run(global).await,
         }
     }
 }

@@ -5,7 +5,7 @@ pub(crate) mod migrate;
 mod mirror;
 mod patience;
 mod salvage;
-mod snapshot;
+pub(crate) mod snapshot;
 
 use crate::command::{Entry, Family};
 

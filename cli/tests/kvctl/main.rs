@@ -20,6 +20,7 @@ mod moments;
 mod office;
 mod pinned;
 mod reads;
+mod recover;
 mod serverless;
 mod streams;
 mod support;

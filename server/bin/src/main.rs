@@ -32,7 +32,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn serve(config: Config) -> ExitCode {
+fn serve(mut config: Config) -> ExitCode {
+    config.force_new_cluster |= kvd::process::is_recovering();
     if let Err(error) = kvd_telemetry::logs::install(&config.log) {
         return fail(&error.to_string(), 1);
     }
@@ -47,19 +48,25 @@ fn serve(config: Config) -> ExitCode {
         return fail(&format!("cannot lock memory: {error}"), 1);
     }
     let shutdown = Shutdown::new();
+    let told_to_stop = shutdown.clone();
     let served = stop_on_signals(shutdown.clone())
         .map_err(Into::into)
         .and_then(|()| kvd::run(config, shutdown));
     let ending = match served {
         Ok(ending) => ending,
+        // The quorum may have returned meanwhile, and the member must then go on as before.
+        Err(error) if kvd::process::is_recovering() && !told_to_stop.is_begun() => {
+            tracing::warn!(error = format!("{error:#}"), "the member restarts with its own flags");
+            Ending::Rebuild
+        }
         Err(error) => return fail(&format!("{error:#}"), 1),
     };
     kvd_telemetry::logs::flush();
     match ending {
         // As in etcd, a removed member exits with code 0, because a restart would be useless.
         Ending::Stopped | Ending::Removed => ExitCode::SUCCESS,
-        Ending::Rebuild => {
-            let error = kvd::process::start_again();
+        Ending::Rebuild | Ending::Recover => {
+            let error = kvd::process::start_again(ending == Ending::Recover);
             fail(&format!("the process could not start itself again: {error}"), 1)
         }
     }

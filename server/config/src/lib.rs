@@ -163,6 +163,8 @@ pub struct Config {
     pub traces: Option<TraceConfig>,
     /// Warnings about settings without effect, to log once logging is set up.
     pub warnings: Vec<Warning>,
+    /// The settings that differ from their defaults, as flags, without secrets.
+    pub changed: Vec<String>,
 }
 
 /// How connections of clients are kept.

@@ -20,6 +20,27 @@ fn clears_alarm(given: &Given, is_etcd: bool) -> bool {
     given.bool("clear-space-alarm") && (given.has("clear-space-alarm") || !is_etcd)
 }
 
+/// Only flags with an effect count, and of their values, only the login and the query of a URL can be secret.
+fn changed(given: &Given) -> Vec<String> {
+    let without_login = |part: &str| match (part.split_once("://"), part.rsplit_once('@')) {
+        (Some((scheme, _)), Some((_, host))) => format!("{scheme}://…@{host}"),
+        (None, Some((_, host))) => format!("…@{host}"),
+        (_, None) => part.to_owned(),
+    };
+    let differs = |(name, value): &(&str, &str)| {
+        flags::find(name).is_some_and(|flag| {
+            matches!(flag.role, Role::Served | Role::Own | Role::Alias(_)) && flag.default != *value
+        })
+    };
+    given
+        .iter()
+        .filter(differs)
+        .map(|(name, value)| {
+            format!("--{name}={}", without_login(value.split('?').next().unwrap_or_default()))
+        })
+        .collect()
+}
+
 /// Fills in the defaults and checks the values.
 pub(crate) fn config(
     given: &Given,
@@ -100,6 +121,7 @@ pub(crate) fn config(
         names_peer_urls,
         name,
         warnings,
+        changed: changed(given),
     };
     check_times(&config)?;
     tls::add(given, &mut config)?;

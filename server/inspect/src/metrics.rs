@@ -3,6 +3,16 @@
 /// The value of a metric without labels.
 #[must_use]
 pub fn value(text: &str, name: &str) -> Option<f64> {
+    parsed(text, name)
+}
+
+/// The same for a whole number that must be exact.
+#[must_use]
+pub fn whole(text: &str, name: &str) -> Option<u64> {
+    parsed(text, name)
+}
+
+fn parsed<T: std::str::FromStr>(text: &str, name: &str) -> Option<T> {
     let line = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok();
     text.lines().find_map(line)
 }

@@ -32,9 +32,14 @@ impl Bill {
         Self { tally, connection, user, bytes_out: 0, account: None }
     }
 
+    /// The client that pays.
+    pub(super) fn client(&self) -> ledger::Client {
+        client(self.user.name(), self.connection.as_deref())
+    }
+
     /// From now on the call is charged while it runs.
     pub(super) fn open_account(&mut self, metrics: &Arc<Metrics>) -> Arc<Account> {
-        let client = client(self.user.name(), self.connection.as_deref());
+        let client = self.client();
         let state = Mutex::new(State { user: self.user.clone(), client, prefix: None, calls: 1 });
         let (metrics, connection) = (Arc::clone(metrics), self.connection.clone());
         Arc::clone(self.account.insert(Arc::new(Account { metrics, connection, state })))
@@ -77,7 +82,7 @@ impl Bill {
         }
         let took_us = micros(now - begun);
         let timing = Timing { method: method.id.name, code: code as i32, took_us, steps };
-        let client = client(self.user.name(), self.connection.as_deref());
+        let client = self.client();
         let (charge, timing) =
             (Charge { requests: 1, ..charge }, method.is_timed().then_some(&timing));
         let (mut ledger, now_ms) = accounts.at(now);

@@ -79,7 +79,21 @@ impl Drop for Observation {
         calls.ended(&self.method.id, took);
         if took > calls.slow && self.method.is_unary() && !self.method.is_insight() {
             let GrpcMethod { service, name: method, .. } = self.method.id;
-            tracing::warn!(service, method, took = %format!("{took:?}"), ?code, "slow request");
+            let [user, certificate, client] = self.bill.client().fields();
+            let prefix =
+                self.bill.tally.prefix().map(|it| it.as_bytes().escape_ascii().to_string());
+            let took = format!("{took:?}");
+            tracing::warn!(
+                service,
+                method,
+                took,
+                ?code,
+                client,
+                user,
+                certificate,
+                prefix,
+                "slow request"
+            );
         }
         if let Some(span) = &mut self.span {
             span.answered(code as i32);

@@ -201,10 +201,14 @@ impl Progress {
     /// `absent` says why each of the other members does not count.
     fn waits(&mut self, reason: String, absent: &[String]) {
         if *self.status.borrow() != reason {
-            tracing::info!(reason, ?absent, "waiting to take over etcd's data");
+            tracing::info!(reason, absent = absent.join("; "), "waiting to take over etcd's data");
             self.status.send_replace(reason);
         } else if self.since.elapsed() >= WARNING_INTERVAL {
-            tracing::warn!(reason, ?absent, "still waiting to take over etcd's data");
+            tracing::warn!(
+                reason,
+                absent = absent.join("; "),
+                "still waiting to take over etcd's data"
+            );
         } else {
             return;
         }

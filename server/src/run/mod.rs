@@ -7,6 +7,7 @@ mod memory;
 mod peer_port;
 mod ports;
 pub mod process;
+mod recovery;
 mod systemd;
 mod world;
 
@@ -58,6 +59,8 @@ pub enum Ending {
     /// The member's state differs from the majority's, or its log or a value is damaged. After a restart it fetches
     /// another state.
     Rebuild,
+    /// An operator has asked the member to restart once with `--force-new-cluster`.
+    Recover,
 }
 
 /// Runs one member until it ends. Errors fit on one line.
@@ -104,11 +107,12 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         // This thread serves clients. Consensus has its own thread, which was started before and keeps its priority.
         give_way(nice_of_clients(&config));
         tokio::spawn(systemd::tell(Arc::clone(&node), shutdown.clone()));
-        let mut removed = false;
+        let (mut removed, mut restart) = (false, Ending::Rebuild);
         tokio::select! {
             () = told_to_stop.begun() => {}
             () = node.fence().rebuild_asked() => {}
             () = node.removed() => removed = true,
+            () = recovery::requested(&node, &config.data_dir) => restart = Ending::Recover,
             reason = fatal.raised() => return ending_for(&reason, &config, &told_to_stop),
         }
         if removed || told_to_stop.is_begun() {
@@ -130,7 +134,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         Ok(match (removed, told_to_stop.is_begun()) {
             (true, _) => Ending::Removed,
             (false, true) => Ending::Stopped,
-            (false, false) => Ending::Rebuild,
+            (false, false) => restart,
         })
     });
     // Other threads serve clients until the process ends, so it must not wait for work on a device that hangs.
@@ -221,6 +225,7 @@ fn tell_start(config: &Config, memory_limit_bytes: u64) {
         quota_bytes = quota_bytes(config.quota_bytes),
         memory_limit_bytes,
         topology = config.topology.map(tracing::field::display),
+        settings = config.changed.join(" "),
         "starting"
     );
 }

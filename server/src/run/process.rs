@@ -26,12 +26,22 @@ pub fn lock_memory() -> io::Result<()> {
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE)?)
 }
 
+/// Only the process sets this variable, for itself, so no supervisor can repeat it.
+const RECOVERING: &str = "_KVD_RECOVERING";
+
+/// Whether this start is to act like one with `--force-new-cluster`.
+#[must_use]
+pub fn is_recovering() -> bool {
+    std::env::var_os(RECOVERING).is_some()
+}
+
 /// Restarts this program in the same process, with the same arguments. A member does this to fetch another state, so
 /// it needs no supervisor that restarts it. Returns only if the restart fails.
 ///
-/// The restart closes every file, socket and lock, and ends every thread.
+/// The restart closes every file, socket and lock, and ends every thread. With `recovers`, that one start is
+/// [recovering](is_recovering).
 #[must_use]
-pub fn start_again() -> io::Error {
+pub fn start_again(recovers: bool) -> io::Error {
     match std::env::current_exe() {
         Ok(program) => {
             let mut again = Command::new(program);
@@ -40,6 +50,10 @@ pub fn start_again() -> io::Error {
             if let Some(name) = words.next() {
                 again.arg0(name);
             }
+            match recovers {
+                true => again.env(RECOVERING, "1"),
+                false => again.env_remove(RECOVERING),
+            };
             again.args(words).exec()
         }
         Err(error) => error,

@@ -4,9 +4,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, fs};
 
-use kvd_core::command::{Limits, UNLIMITED};
+use bytes::Bytes;
+use kvd_core::command::{Limits, RangeQuery, UNLIMITED};
 use kvd_core::ids::MemberId;
 use kvd_core::quota::Quota;
+use kvd_core::range::KeyRange;
+use kvd_core::view::Access;
 use kvd_member::error::Unavailable;
 use kvd_member::handover::{Reason, Record};
 use kvd_member::node::{Node, Status};
@@ -33,6 +36,7 @@ pub(crate) fn text(node: &Node, metrics: &Metrics, status: &Status) -> Result<St
     metrics.quotas().set(node.writer().quotas().into_iter().map(quota_row));
     set_handovers(metrics.members(), &node.handovers());
     set_process(metrics.figures());
+    metrics.figures().compacted_by_kubernetes.set(is_compacted_by_kubernetes(node).into());
     let alarms = status.alarms.iter().map(|(member, kind)| (member.to_string(), kind.name()));
     metrics.members().set_alarms(alarms);
     metrics.figures().compacted.set(status.compacted.map_or(0, |revision| revision.0));
@@ -98,6 +102,8 @@ fn set_node(figures: &Figures, status: &Status) {
     figures.pending_events.set(signed(status.pending_events as u64));
     figures.watch_lag_revisions.set(status.watches.lag_revisions);
     figures.revision.set(status.revision.0);
+    figures.last_index.set(signed(status.last.0));
+    figures.last_term.set(signed(status.last_term.0));
     figures.purged.set(signed(status.purged.0));
     figures.checkpoint.set(signed(status.checkpoint.0));
     figures.compaction_blocked_seconds.set(signed(status.compaction_waited.as_secs()));
@@ -126,6 +132,14 @@ fn set_process(figures: &Figures) {
         figures.open_fds.set(signed(open.count() as u64).saturating_sub(1));
     }
     figures.max_fds.set(descriptors_max());
+}
+
+/// API servers agree on each compaction through this key.
+fn is_compacted_by_kubernetes(node: &Node) -> bool {
+    let key = KeyRange::Key(Bytes::from_static(b"compact_rev_key"));
+    let query = RangeQuery { count_only: true, ..RangeQuery::latest(key) };
+    let found = node.applied_state().range_uncounted(&query, Access::Memory);
+    matches!(found, Ok(Ok(answer)) if answer.count > 0)
 }
 
 /// The limit of open descriptors of the process.

@@ -231,12 +231,17 @@ impl KvService {
         caller: &Caller,
         request: pb::CompactionRequest,
     ) -> Counted<pb::CompactionResponse> {
-        let physical = request.physical;
+        let pb::CompactionRequest { revision, physical } = request;
         let compact = Ok(Command::Compact(convert::compact(request)));
         let admitted = self.node.writer().admit(caller, 0, compact).await;
         let proposed = admitted.map_err(status::status)?.write().await;
         let compacted =
             matches!(&proposed, Ok(_) | Err(RequestError::Rejected(Rejection::Compacted)));
+        if proposed.is_ok() {
+            let client =
+                caller.client.as_ref().and_then(|it| it.address).map(tracing::field::display);
+            tracing::info!(revision, client, user = caller.user.name(), "history was compacted");
+        }
         // A physical compaction is answered when the old data is gone from the disk, even if an earlier request
         // compacted it.
         if physical && compacted {

@@ -45,7 +45,8 @@ use self::files::{read_text, remove_file, replace_text};
 pub use self::log_folder::FoundLog;
 use self::log_folder::LogFolder;
 pub use self::markers::{
-    ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers, Repair,
+    ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers,
+    RECOVERY_REQUEST_LIFE, Repair, recovery_request, take_recovery_request,
 };
 pub use self::stopped::{Stopped, open_copy};
 use self::texts::{Flaw, current_text, format_text, parse_current, parse_format};

@@ -115,7 +115,7 @@ impl Selection {
     }
 }
 
-fn open(location: &Path, key_file: Option<&Path>) -> anyhow::Result<Repository> {
+pub(crate) fn open(location: &Path, key_file: Option<&Path>) -> anyhow::Result<Repository> {
     let url = location.to_str().ok_or_else(|| anyhow!("{} is not a URL", location.display()))?;
     Ok(Repository::new(Location::new(url)?, key_file.map(Key::read).transpose()?))
 }

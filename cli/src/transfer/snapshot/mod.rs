@@ -1,7 +1,7 @@
 //! `snapshot`: saves a member's state to a file, checks such a file, and creates members from it. Only saving contacts
 //! a cluster.
 
-mod backups;
+pub(crate) mod backups;
 mod listing;
 mod part_file;
 mod restore;

@@ -162,7 +162,7 @@ fn member(view: &View, row: &Row, is_cut_off: bool) -> Value {
         "error": row.state.as_ref().err().map(|error| units::name(error)),
         "is_learner": row.is_learner,
         "role": state.map(|state| if state.part == "leader" && is_cut_off { "last leader" } else { state.part }),
-        "version": state.map(|state| units::name(&state.version)),
+        "version": state.map(|state| units::name(&state.release_or_version())),
         "lag": state.and_then(|state| state.behind).map(units::count),
         "fsync": state.and_then(|state| state.sync_seconds).map(latency),
         "round_trip": round_trip.map(|(_, seconds)| latency(*seconds)),

@@ -120,8 +120,11 @@ impl Load {
         })
     }
 
-    /// The command that frees the history, if that is most of the store.
+    /// The command that frees the history, if that is most of the store. Kubernetes compacts by itself.
     fn compaction(&self) -> Option<Value> {
+        if self.sizes.prefixes.iter().any(|it| it.prefix.starts_with(b"/registry/")) {
+            return None;
+        }
         let total = self
             .sizes
             .total

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::outage::{diagnosis, silent};
 use super::{Finding, advice, problem};
 use crate::survey::{Row, State, View, name};
 use crate::text::{self, size};
@@ -22,18 +23,9 @@ const DAY_SECONDS: f64 = 86_400.0;
 /// certificate is refused.
 #[must_use]
 pub fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if view.leader.is_none() && view.has_answer() {
-        findings.push(problem(
-            "no member leads, so writes wait".to_owned(),
-            match view.rows.iter().all(|row| row.state.is_ok()) {
-                true => "check the members' disks, and the network between them; a quorum of them must be healthy",
-                false => "start the members that do not answer, or check the network between them",
-            },
-        ));
-    }
+    let mut findings = diagnosis(view);
     let unexplained = || view.rows.iter().filter(|row| !super::leadership::explains(view, row));
-    findings.extend(unexplained().filter_map(|row| silent(row, refused)));
+    findings.extend(unexplained().filter_map(|row| silent(view, row, refused)));
     findings.extend(super::leadership::findings(view));
     findings.extend(alarms(view));
     findings.extend(peer_ports(view));
@@ -48,25 +40,11 @@ pub fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
         findings.extend(super::backups::findings(view));
         findings.extend(super::damage::findings(view));
         let answers = unexplained().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
-        findings.extend(answers.flat_map(|(row, state)| of_member(row, state)));
+        findings.extend(answers.flat_map(|(row, state)| of_member(view, row, state)));
     }
     // The sort keeps the order of equals.
     findings.sort_by_key(|finding| !finding.is_problem);
     findings
-}
-
-fn silent(row: &Row, refused: &[&str]) -> Option<Finding> {
-    let reason = text::key(row.state.as_ref().err()?.as_bytes());
-    let remedy = match refused.contains(&row.endpoint.as_str()) {
-        true => {
-            "`kvctl tls inspect` with its address shows its certificate; `kvctl tls rotate --only` with its name makes a new one"
-        }
-        false if reason.ends_with("user name is empty") => "authentication is on: add --user",
-        false => {
-            "start it; if it runs, its log and /readyz say why it waits; if its host is lost, run `kvctl member replace` on a new one"
-        }
-    };
-    Some(problem(format!("{} does not answer: {reason}", name(row)), remedy))
 }
 
 /// Members to which the leader's network is slow.
@@ -83,12 +61,23 @@ fn distant(view: &View) -> impl Iterator<Item = Finding> {
     })
 }
 
+/// Kubernetes compacts by itself, and a compaction of its newest history makes all its clients list everything again.
+fn more_room(view: &View) -> String {
+    let compaction = match view.is_compacted_by_kubernetes {
+        true => String::new(),
+        false => format!(" and discard all history with `kvctl compaction {}`", view.revision),
+    };
+    format!(
+        "delete keys{compaction}, then run `kvctl defrag --cluster`; or start members with a larger --quota-backend-bytes"
+    )
+}
+
 fn alarms(view: &View) -> impl Iterator<Item = Finding> {
     view.alarms.iter().map(|alarm| {
         let member = view.rows.iter().find(|row| row.id == alarm.member);
         let member = member.map_or_else(|| format!("{:x}", alarm.member), name);
         let remedy = match alarm.name.as_str() {
-            "NOSPACE" => "delete keys, run `kvctl compaction REVISION` and `kvctl defrag --cluster`, or raise the quota; then run `kvctl alarm disarm`",
+            "NOSPACE" => &format!("{}; then run `kvctl alarm disarm`", more_room(view)),
             "CORRUPT" => "run `kvctl endpoint hashkv --cluster` to find the member that differs, and replace it",
             _ => "run `kvctl alarm list`",
         };
@@ -203,7 +192,7 @@ fn shared_hosts(view: &View) -> Option<Finding> {
 
 fn versions(view: &View) -> Option<Finding> {
     let states = view.rows.iter().filter_map(|row| row.state.as_ref().ok());
-    let versions: BTreeSet<&str> = states.map(|state| state.version.as_str()).collect();
+    let versions: BTreeSet<String> = states.map(State::release_or_version).collect();
     let versions: Vec<String> =
         versions.into_iter().map(|version| text::key(version.as_bytes())).collect();
     (versions.len() > 1).then(|| {
@@ -215,7 +204,7 @@ fn versions(view: &View) -> Option<Finding> {
 }
 
 /// The findings in a member's own answer.
-fn of_member(row: &Row, state: &State) -> Vec<Finding> {
+fn of_member(view: &View, row: &Row, state: &State) -> Vec<Finding> {
     let name = name(row);
     let mut findings: Vec<Finding> = Vec::new();
     for error in &state.errors {
@@ -237,8 +226,12 @@ fn of_member(row: &Row, state: &State) -> Vec<Finding> {
     let used = state.quota_bytes.map(|quota| state.db_bytes as f64 / quota);
     if let Some(used) = used.filter(|used| *used > FULL) {
         findings.push(problem(
-            format!("the database of {name} fills {:.0} % of its quota: {}", used * 100.0, size(state.db_bytes)),
-            "run `kvctl compaction REVISION` and `kvctl defrag --cluster`, or start members with a larger --quota-backend-bytes",
+            format!(
+                "the database of {name} fills {:.0} % of its quota: {}",
+                used * 100.0,
+                size(state.db_bytes)
+            ),
+            more_room(view),
         ));
     }
     if state.disk_is_nearly_full {
@@ -277,6 +270,9 @@ mod tests {
         State {
             part: "follower",
             version: "3.6.0".to_owned(),
+            release: None,
+            last_entry: None,
+            revision: 1,
             raft_index: 9,
             behind: Some(0),
             rates: Rates::default(),
@@ -396,8 +392,62 @@ mod tests {
     #[test]
     fn only_a_refused_certificate_is_to_be_replaced() {
         let row = row(1, Err("the text may say certificate".to_owned()));
-        assert!(silent(&row, &[]).unwrap().remedy.starts_with("start it"));
-        assert!(silent(&row, &[&row.endpoint]).unwrap().remedy.contains("kvctl tls rotate"));
+        let remedy = |refused| silent(&healthy(), &row, refused).unwrap().remedy;
+        assert!(remedy(&[]).starts_with("it is unreachable"));
+        assert!(remedy(&[&row.endpoint]).contains("kvctl tls rotate"));
+    }
+
+    #[test]
+    fn a_lost_quorum_comes_first_and_its_remedies_need_none() {
+        let mut view = View { leader: None, ..healthy() };
+        view.rows[0].state = Err("tcp connect error: connection refused".to_owned());
+        view.rows[1].state = Err("timed out".to_owned());
+        let [lost, dead, unreachable, alive] = findings(&view, &[]).try_into().unwrap();
+        assert!(lost.what.starts_with("the quorum is lost: 1 of 3"), "{lost:?}");
+        assert!(lost.remedy.contains("start m3 once with --force-new-cluster"), "{lost:?}");
+        assert!(
+            dead.remedy.starts_with("it is dead") && unreachable.remedy.contains("unreachable")
+        );
+        assert!(![dead, unreachable].iter().any(|it| it.remedy.contains("replace")));
+        assert_eq!(alive.what, "m3 is alive, but has no quorum");
+    }
+
+    #[test]
+    fn members_that_refuse_a_login_may_be_a_quorum() {
+        let mut view = View { leader: None, ..healthy() };
+        for row in &mut view.rows[1..] {
+            row.state = Err("etcdserver: permission denied".to_owned());
+        }
+        assert_eq!(crate::doctor::lost_quorum(&view), None);
+        let [lone, refusing, _] = findings(&view, &[]).try_into().unwrap();
+        assert!(lone.what == "m1 has no leader" && refusing.remedy.contains("--user"));
+    }
+
+    #[test]
+    fn the_best_survivor_has_the_newest_term_and_then_the_longest_log() {
+        let mut view = healthy();
+        for (row, last) in view.rows.iter_mut().zip([(3, 8), (3, 7), (2, 20)]) {
+            row.state = Ok(State { last_entry: Some(last), ..state() });
+        }
+        assert_eq!(crate::doctor::best_survivor(&view).unwrap().0.id, 1);
+    }
+
+    #[test]
+    fn a_member_that_the_others_reach_is_not_to_be_replaced() {
+        let mut view = healthy();
+        let leadership = Leadership::parse("kvd_member_reachable{member=\"3\"} 1\n");
+        view.rows[0].state = Ok(State { leadership, ..state() });
+        view.rows[2].state = Err("connection refused".to_owned());
+        assert!(findings(&view, &[])[0].remedy.contains("it runs, because"));
+    }
+
+    #[test]
+    fn kubernetes_keeps_its_history() {
+        let alarms = vec![Alarm { member: 2, name: "NOSPACE".to_owned() }];
+        let mut view = View { alarms, revision: 27, ..healthy() };
+        assert!(findings(&view, &[])[0].remedy.contains("`kvctl compaction 27`"));
+        view.is_compacted_by_kubernetes = true;
+        assert!(!findings(&view, &[])[0].remedy.contains("compaction"));
     }
 
     #[test]

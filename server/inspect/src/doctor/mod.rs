@@ -4,9 +4,11 @@ mod backups;
 mod damage;
 mod leadership;
 mod members;
+mod outage;
 mod quotas;
 
 pub use self::members::findings;
+pub use self::outage::{best_survivor, lost_quorum, refusal};
 pub use self::quotas::quotas;
 
 /// A finding.

@@ -25,7 +25,7 @@ fn findings(quota: &Quota) -> impl Iterator<Item = Finding> {
             "bytes",
             quota.used_bytes,
             limits.bytes,
-            "delete keys and run `kvctl compaction REVISION`",
+            "delete keys, and wait for the next compaction or run one",
         ),
         ("keys", quota.used_keys, limits.keys, "delete keys"),
     ];

@@ -1,6 +1,6 @@
 //! Figures from a member's metrics, and its work between two readings of them.
 
-use crate::metrics::{buckets, label, least, means, pairs, value};
+use crate::metrics::{buckets, label, least, means, pairs, value, whole};
 
 /// The part of the syncs that are not slower than the shown time.
 const SHARE: f64 = 0.99;
@@ -30,6 +30,12 @@ pub struct Figures {
     pub weak_certificates: Vec<(String, String)>,
     /// What distinguishes members from clients at the peer port. Only kvd says it.
     pub peer_check: Option<String>,
+    /// The term and the index of the last entry in its log. Only kvd says it.
+    pub last_entry: Option<(u64, u64)>,
+    /// The release of kvd.
+    pub release: Option<String>,
+    /// Whether an API server of Kubernetes compacts this store. Only kvd says it.
+    pub is_compacted_by_kubernetes: bool,
     /// Whether the member says that too little space is left on its disk. Only kvd does.
     pub disk_is_nearly_full: bool,
     /// `None` unless the member has --backup-to.
@@ -51,6 +57,8 @@ pub struct Leadership {
     pub handover: Option<(String, String, f64)>,
     /// The members that do not respond to this one, or are too far away for its timeouts.
     pub unreached: Vec<String>,
+    /// The members that respond to this one.
+    pub reached: Vec<String>,
 }
 
 impl Leadership {
@@ -58,11 +66,14 @@ impl Leadership {
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let sick = pairs(text, "kvd_member_sick").into_iter();
-        let unreached = text.lines().filter_map(|line| {
-            line.strip_prefix("kvd_member_reachable{member=\"")?.strip_suffix("\"} 0")
-        });
+        let members = |end: &str| {
+            let rests =
+                text.lines().filter_map(|it| it.strip_prefix("kvd_member_reachable{member=\""));
+            rests.filter_map(|rest| rest.strip_suffix(end)).map(str::to_owned).collect()
+        };
         Self {
-            unreached: unreached.map(str::to_owned).collect(),
+            unreached: members("\"} 0"),
+            reached: members("\"} 1"),
             sick: sick.map(|(member, cause, _)| (member, cause)).collect(),
             handover: pairs(text, "kvd_leadership_handover_age_seconds").pop(),
         }
@@ -145,6 +156,9 @@ impl Figures {
                 .into_iter()
                 .map(|(owner, fault, _)| (owner, fault))
                 .collect(),
+            last_entry: whole(text, "kvd_last_term").zip(whole(text, "kvd_last_index")),
+            release: label(text, "kvd_release"),
+            is_compacted_by_kubernetes: value(text, "kvd_compacted_by_kubernetes") == Some(1.0),
             peer_check: label(text, "kvd_tls_peer_check"),
             round_trips: means(text, "etcd_network_peer_round_trip_time_seconds"),
             backups: Backups::parse(text),

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use kvd_proto::etcdserverpb::{Member, StatusResponse};
+use kvd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 use kvd_proto::insight::MemberSurvey;
 
 use super::figures::Figures;
 use crate::address;
+use crate::metrics::{label, value};
 
 /// The answers of all members.
 pub type Reading = Vec<Seen>;
@@ -37,6 +38,28 @@ pub struct Answer {
     pub figures: Option<Figures>,
     /// When it arrived, on a steady clock with any origin. Only rates need it.
     pub at: Duration,
+}
+
+impl Answer {
+    /// The answer of a member without a leader, from its metrics alone. It cannot check a password, so with users on, it
+    /// gives no status.
+    #[must_use]
+    pub fn without_leader(metrics: &str, at: Duration) -> Option<Self> {
+        value(metrics, "etcd_server_has_leader").filter(|has_leader| *has_leader == 0.0)?;
+        let member_id = u64::from_str_radix(&label(metrics, "etcd_server_id")?, 16).ok()?;
+        #[expect(clippy::cast_possible_truncation, reason = "these metrics are whole numbers")]
+        let whole = |name| value(metrics, name).unwrap_or(0.0) as i64;
+        let revision = whole("etcd_debugging_mvcc_current_revision");
+        let status = StatusResponse {
+            header: Some(ResponseHeader { member_id, revision, ..ResponseHeader::default() }),
+            version: label(metrics, "etcd_server_version")?,
+            raft_index: whole("etcd_server_proposals_committed_total").unsigned_abs(),
+            db_size: whole("etcd_mvcc_db_total_size_in_bytes"),
+            is_learner: whole("etcd_server_is_learner") == 1,
+            ..StatusResponse::default()
+        };
+        Some(Self { status, figures: Some(Figures::parse(metrics)), at })
+    }
 }
 
 impl Seen {

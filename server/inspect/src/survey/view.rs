@@ -21,6 +21,8 @@ pub struct View {
     pub revision: i64,
     /// The number of live keys; `None` without metrics.
     pub keys: Option<f64>,
+    /// Whether an API server of Kubernetes compacts this store. Only kvd says it.
+    pub is_compacted_by_kubernetes: bool,
     /// The alarms that any member reports.
     pub alarms: Vec<Alarm>,
     /// The members, in the order of the reading.
@@ -60,6 +62,12 @@ pub struct State {
     pub part: &'static str,
     /// The version of etcd that it reports.
     pub version: String,
+    /// The term and the index of the last entry in its log. Releases before 0.3.0 do not say it.
+    pub last_entry: Option<(u64, u64)>,
+    /// The revision that it has applied.
+    pub revision: i64,
+    /// The release of kvd. Releases before 0.3.0 do not say it.
+    pub release: Option<String>,
     /// The last log entry that it knows as committed.
     pub raft_index: u64,
     /// Log entries that the leader has committed, and this member does not know as committed.
@@ -127,6 +135,7 @@ impl View {
             leader,
             term: newest.map_or(0, |status| status.raft_term),
             revision: answers().map(|(_, it)| revision(&it.status)).max().unwrap_or(0),
+            is_compacted_by_kubernetes: figures.clone().any(|it| it.is_compacted_by_kubernetes),
             keys: figures.filter_map(|figures| figures.keys).reduce(f64::max),
             alarms,
             rows: now.iter().map(row).collect(),
@@ -147,6 +156,12 @@ impl View {
 }
 
 impl State {
+    /// The release of kvd if the member says it, or else the version of etcd.
+    #[must_use]
+    pub fn release_or_version(&self) -> String {
+        self.release.as_ref().map_or_else(|| self.version.clone(), |it| format!("kvd {it}"))
+    }
+
     fn new(
         seen: &Seen,
         answer: &Answer,
@@ -170,6 +185,9 @@ impl State {
                 false => "follower",
             },
             version: status.version.clone(),
+            last_entry: figures.as_ref().and_then(|it| it.last_entry),
+            revision: revision(status),
+            release: figures.as_ref().and_then(|it| it.release.clone()),
             raft_index: status.raft_index,
             behind: last.map(|last| last.saturating_sub(status.raft_index)),
             rates: rates.unwrap_or_default(),

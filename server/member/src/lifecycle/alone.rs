@@ -61,7 +61,8 @@ pub(super) async fn append(
     removed: &[MemberId],
 ) -> Result<(), StartError> {
     let (vote, entry) = raft::alone(log, own, peer_urls).map_err(StartError::Entry)?;
-    tracing::warn!(entry = %entry.log_id, ?removed, "--force-new-cluster: this member continues as the only member");
+    let removed = Vec::from_iter(removed.iter().map(MemberId::to_string)).join(",");
+    tracing::warn!(entry = %entry.log_id, removed, "--force-new-cluster: this member continues as the only member");
     peer_side.refuse_former_members(entry.log_id.index, [own].into());
     // Both are queued before either is durable, in this order.
     log.save_vote(vote, Box::new(|_with_the_entry| {}));

@@ -109,7 +109,7 @@ pub(super) async fn drop_entries(log: &RaftLog, applied: LogId) -> Result<(), St
     let before = log.state();
     let purged = before.purged.unwrap_or_default();
     assert!(applied.index > purged.index, "the state covers more than the purged entries");
-    tracing::warn!(%applied, last = ?before.last, "dropping the log: the state is ahead of it or contradicts it");
+    tracing::warn!(%applied, last = before.last.map(tracing::field::display), "dropping the log: the state is ahead of it or contradicts it");
     durably(|done| {
         log.truncate_after(before.purged, done);
         log.purge(applied);

@@ -57,6 +57,8 @@ pub struct Status {
     pub applied: Index,
     /// The last entry of this member's log.
     pub last: Index,
+    /// The term of that entry.
+    pub last_term: Term,
     /// The last entry that was purged from this member's log.
     pub purged: Index,
     /// The last entry in the newest durable checkpoint.
@@ -206,6 +208,7 @@ impl Monitor {
             committed: self.cluster.raft.committed(),
             applied: view.at().index,
             last: self.cluster.raft.last(),
+            last_term: self.cluster.raft.last_term(),
             purged: self.cluster.raft.purged(),
             checkpoint: self.checkpoints.last().map_or(Index(0), |meta| meta.applied.index),
             revision: view.revision(),

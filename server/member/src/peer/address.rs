@@ -75,7 +75,7 @@ impl Peers {
     }
 
     fn move_to(&self, member: MemberId, urls: Vec<String>) {
-        tracing::info!(%member, ?urls, "this member is reached at another address");
+        tracing::info!(%member, urls = urls.join(","), "this member is reached at another address");
         self.change(member, |it| it.address = Address { urls, next: None });
         self.hurry();
     }

@@ -227,7 +227,7 @@ impl Peers {
         let reply = self.hello(member, urls, self.greeting()).await;
         // Such a proxy may pass frames on, so that reports arrive, but no votes.
         if matches!(&reply, Err(CallError::Failed(status)) if cause_of(status) == NO_HTTP2) {
-            tracing::warn!(%member, ?urls, "{NO_HTTP2}");
+            tracing::warn!(%member, urls = urls.join(","), "{NO_HTTP2}");
         }
         let reply = reply?;
         if reply.removed {

@@ -247,6 +247,12 @@ impl Raft {
         last.map_or(Index(0), |last| Index(last).next())
     }
 
+    /// The term of that entry.
+    pub(crate) fn last_term(&self) -> Term {
+        let last = self.inner.data_metrics().borrow_watched().last_log;
+        last.map(|id| types::log_id(&id).term).unwrap_or_default()
+    }
+
     /// The last entry that was purged from this member's log.
     pub(crate) fn purged(&self) -> Index {
         let purged = self.inner.metrics().borrow_watched().purged;

@@ -90,7 +90,8 @@ impl SledStores {
             Err(OpenError::Broken { reason }) => {
                 let kept =
                     data_dir.set_aside().map_err(|error| unusable(data_dir.root(), error))?;
-                tracing::warn!(%reason, ?kept, "broken checkpoints are set aside");
+                let kept = kept.as_ref().map(|path| tracing::field::display(path.display()));
+                tracing::warn!(%reason, kept, "broken checkpoints are set aside");
                 (shared.open_live(&mut data_dir)?, Some(reason))
             }
             opened => (opened?, unnamed),

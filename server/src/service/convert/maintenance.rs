@@ -130,6 +130,7 @@ mod tests {
             checkpoint: Index(0),
             header: Header { cluster_id: ClusterId(1), member_id: MemberId(2), term: Term(3) },
             topology: None,
+            last_term: Term(0),
             leader: None,
             committed: Index(9),
             applied: Index(8),

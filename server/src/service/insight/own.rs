@@ -26,7 +26,7 @@ use crate::service::figures;
 const HEAT_MARGIN: usize = 3;
 
 /// The metrics of a survey begin with one of these. None has a key, a prefix or a user in its labels.
-const SURVEYED: [&str; 25] = [
+const SURVEYED: [&str; 28] = [
     "etcd_debugging_mvcc_",
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_wal_fsync_duration_seconds",
@@ -40,12 +40,15 @@ const SURVEYED: [&str; 25] = [
     "etcd_server_slow_",
     "kvd_alarm",
     "kvd_backup_",
+    "kvd_compacted_by_kubernetes",
     "kvd_compaction_blocked_seconds",
     "kvd_damage_",
     "kvd_disk_",
+    "kvd_last_",
     "kvd_leadership_",
     "kvd_member_",
     "kvd_quota_nearly_used",
+    "kvd_release",
     "kvd_sick",
     "kvd_state_hash_diverged",
     "kvd_tls_",

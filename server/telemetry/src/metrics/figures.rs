@@ -48,6 +48,10 @@ pub struct Figures {
     pub keys: Gauge,
     /// The revision up to which history is compacted.
     pub compacted: Gauge,
+    /// The last entry of the log.
+    pub last_index: Gauge,
+    /// The term of that entry.
+    pub last_term: Gauge,
     /// The last entry that was purged from the log.
     pub purged: Gauge,
     /// The index of the last durable checkpoint.
@@ -60,6 +64,8 @@ pub struct Figures {
     pub request_sessions: Gauge,
     /// Answers remembered for repeated requests.
     pub request_answers: Gauge,
+    /// 1 if an API server of Kubernetes compacts the store.
+    pub compacted_by_kubernetes: Gauge,
     /// Seconds that compaction has waited for a reader.
     pub compaction_blocked_seconds: Gauge,
     /// Blocks that are known to be damaged on this member.

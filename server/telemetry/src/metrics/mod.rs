@@ -166,8 +166,11 @@ impl Metrics {
         id.get_or_create(&[("server_id", member_id.to_owned())]).set(1);
         let versions: Family<[(&'static str, String); 1], Gauge> = Family::default();
         versions.get_or_create(&[("server_version", version.to_owned())]).set(1);
+        let release: Family<[(&'static str, &'static str); 1], Gauge> = Family::default();
+        release.get_or_create(&[("release", env!("CARGO_PKG_VERSION"))]).set(1);
         let cluster_version = self.cluster_version.clone();
         let registry = &mut self.registry;
+        registry.register("kvd_release", "Release of kvd, as label", release);
         registry.register("etcd_server_id", "Id of this member in hex, as label", id);
         registry.register("etcd_server_version", "Version of this server, as label", versions);
         registry.register(
@@ -272,6 +275,11 @@ impl Metrics {
                 &self.figures.watch_streams,
             ),
             (
+                "kvd_compacted_by_kubernetes",
+                "Whether an API server of Kubernetes compacts this store",
+                &self.figures.compacted_by_kubernetes,
+            ),
+            (
                 "kvd_compaction_blocked_seconds",
                 "Seconds for which compaction has waited for a reader of old revisions",
                 &self.figures.compaction_blocked_seconds,
@@ -328,6 +336,8 @@ impl Metrics {
                 "Index up to which the state is durable without the log",
                 &self.figures.checkpoint,
             ),
+            ("kvd_last_index", "Index of the last entry in the log", &self.figures.last_index),
+            ("kvd_last_term", "Term of the last entry in the log", &self.figures.last_term),
             ("kvd_purged_index", "Index up to which the log was purged", &self.figures.purged),
         ];
         for (name, help, gauge) in gauges {

@@ -1,0 +1,240 @@
+//! `cluster recover`: after the loss of the quorum, compares what is left, and lets the best survivor continue alone.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use humantime::format_rfc3339_seconds;
+use kvd_backup::{RECOVERY_REQUEST_LIFE, recovery_request};
+use kvd_core::ids::{Index, MemberId};
+use kvd_inspect::doctor::{best_survivor, lost_quorum, refusal};
+use kvd_inspect::metrics::{label, value};
+use kvd_inspect::survey::{Leadership, Row, View, name};
+use tokio::time::{Instant, sleep};
+
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output::progress::note;
+use crate::output::question::{agrees, has_person};
+use crate::output::{Format, Outcome, terminal};
+use crate::survey::Reader;
+use crate::transfer::snapshot::backups;
+
+const POLL: Duration = Duration::from_millis(200);
+/// The member stops, opens its state again, and waits for the others to respond.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Continue with the best surviving member after the quorum is lost for good
+///
+/// Compares the members that answer, and says which has the most. It refuses if a quorum answers. Without --data-dir, it
+/// changes nothing. With it, on that member's host, the member restarts itself as the only member of the cluster; nothing
+/// remains that could act again. Writes that only the silent members have are lost, so start these instead if you can.
+#[derive(Args)]
+#[command(after_help = "\
+Example:
+  kvctl cluster recover || echo 'there is nothing to recover'")]
+pub(super) struct Recover {
+    /// Data directory of the best survivor, on this host
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Also compare the scheduled backups in this location
+    #[arg(long, value_name = "URL")]
+    backups: Option<PathBuf>,
+    /// Confirm that the silent members are stopped, and will stay stopped
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Recover {
+    pub(super) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
+        global.printer.allow(&[Format::Simple])?;
+        let view = View::new(None, &Reader::new(global)?.read().await);
+        let best = choose(&view)?;
+        let mut text = comparison(&view, &best);
+        let mut is_behind_backup = false;
+        if let Some(location) = &self.backups {
+            let (revision, time) = newest_backup(location).await?;
+            is_behind_backup = revision > best.revision;
+            let time = format_rfc3339_seconds(time);
+            text += &format!(
+                "The newest backup ends with revision {revision}, at {time}.
+"
+            );
+        }
+        if is_behind_backup {
+            let advice = "nothing was changed: the backup has more than any survivor. See \"Restoring a whole cluster\" in \
+                          recover.md; to give up its later writes instead, leave out --backups";
+            return Ok(Outcome::failed(text.into(), Failure::error(advice)));
+        }
+        let Some(data_dir) = &self.data_dir else {
+            return Ok(Outcome::printed(text + &steps(&view, &best)));
+        };
+        text.lines().for_each(note);
+        if !self.yes && !has_person() {
+            return Err(Failure::bad_args(
+                "add --yes to confirm that the silent members stay stopped",
+            ));
+        }
+        if !self.yes
+            && !agrees("Are all silent members stopped, and will they stay stopped?").await?
+        {
+            return Err(Failure::error("nothing was changed"));
+        }
+        request(data_dir, &best).await?;
+        note(&format!("{} restarts", best.name));
+        until_alone(global, &best).await?;
+        Ok(Outcome::printed(format!(
+            "{} is now the only member, and serves. Add new members with `kvctl member token` and `kvctl member join`.\n",
+            best.name
+        )))
+    }
+}
+
+/// The member that is to continue.
+struct Best {
+    id: u64,
+    name: String,
+    endpoint: String,
+    last_index: u64,
+    revision: i64,
+}
+
+fn choose(view: &View) -> Result<Best, Failure> {
+    let refuse = |reason: &str| Err(Failure::error(format!("nothing was changed: {reason}")));
+    if let Some((row, reason)) = view.rows.iter().find_map(|row| Some((row, refusal(row)?))) {
+        let (name, reason) = (name(row), terminal::key(reason.as_bytes()));
+        return refuse(&format!(
+            "{name} runs, and may have a quorum, but says: {reason}. Add --user"
+        ));
+    }
+    let Some((row, state)) = best_survivor(view) else {
+        let reason = view.rows.iter().find_map(|row| row.state.as_ref().err());
+        let reason = terminal::key(reason.map_or(&b"only learners do"[..], String::as_bytes));
+        return refuse(&format!(
+            "no voter answers ({reason}). If none starts, use `kvctl salvage`, or restore a backup"
+        ));
+    };
+    if lost_quorum(view).is_none() {
+        return refuse(
+            "a quorum answers, so nothing is lost. `kvctl doctor` says what else is wrong",
+        );
+    }
+    let answering = || view.rows.iter().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
+    let is_compared = |id: &&String| answering().any(|(row, _)| format!("{:x}", row.id) == **id);
+    let mut reached = answering().flat_map(|(_, state)| &state.leadership.reached);
+    if let Some(id) = reached.find(|id| !is_compared(id)) {
+        let id = terminal::key(id.as_bytes());
+        return refuse(&format!(
+            "the member {id} runs too, and may have more. Add its client URL to --endpoints"
+        ));
+    }
+    match state.last_entry.filter(|_| answering().all(|(_, it)| it.last_entry.is_some())) {
+        Some((_, last_index)) => Ok(Best {
+            id: row.id,
+            name: name(row),
+            endpoint: row.endpoint.clone(),
+            last_index,
+            revision: state.revision,
+        }),
+        None => refuse(
+            "this needs the metrics of kvd 0.3.0 or later. Start a survivor once with --force-new-cluster instead",
+        ),
+    }
+}
+
+fn comparison(view: &View, best: &Best) -> String {
+    let line = |row: &Row| match &row.state {
+        Ok(state) => {
+            let (term, index) = state.last_entry.unwrap_or_default();
+            format!(
+                "{}: revision {}, last entry {index} of term {term}\n",
+                name(row),
+                state.revision
+            )
+        }
+        Err(reason) => format!("{}: silent: {}\n", name(row), terminal::key(reason.as_bytes())),
+    };
+    let Best { name, revision, .. } = best;
+    let mut lines = String::from_iter(view.rows.iter().map(line));
+    let own = view.rows.iter().filter(|row| row.id == best.id).flat_map(|row| &row.state);
+    let is_unlisted = |id: &&String| !view.rows.iter().any(|row| format!("{:x}", row.id) == **id);
+    for id in own.flat_map(|state| &state.leadership.unreached).filter(is_unlisted) {
+        lines += &format!("{name} does not reach the member {}\n", terminal::key(id.as_bytes()));
+    }
+    format!(
+        "{lines}{name} has the most. Acknowledged writes after revision {revision} are lost if only silent members have them.\n"
+    )
+}
+
+/// The revision and the time at which the newest backup ends.
+async fn newest_backup(location: &Path) -> Result<(i64, SystemTime), Failure> {
+    let histories = async { backups::open(location, None)?.histories().await }.await;
+    let histories = histories.map_err(|error| Failure::error(format!("{error:#}")))?;
+    let newest = histories.into_iter().flat_map(|(_, spans)| spans).max_by_key(|span| span.to);
+    let span =
+        newest.ok_or_else(|| Failure::error(format!("{} has no backup", location.display())))?;
+    Ok((span.last_revision.unwrap_or(span.revision), span.to))
+}
+
+fn steps(view: &View, Best { id, name, .. }: &Best) -> String {
+    // Without a login, members are known only by their ids.
+    let pod = if view.rows.iter().any(|row| row.id == *id && row.name.is_empty()) {
+        "ITS-POD"
+    } else {
+        name
+    };
+    format!(
+        "To continue with {name}, make sure that the silent members stay stopped. Then run on its host, with the same endpoints:
+  systemd: kvctl cluster recover --data-dir=/var/lib/kvd
+  kubeadm: kvctl cluster recover --data-dir=/var/lib/etcd
+  Helm:    kubectl exec -it {pod} -- kvctl cluster recover --data-dir=/var/lib/kvd/data
+"
+    )
+}
+
+/// Leaves the request in the data directory until the member has taken it.
+async fn request(data_dir: &Path, best: &Best) -> Result<(), Failure> {
+    let file = recovery_request(data_dir, MemberId(best.id), Index(best.last_index));
+    let failed = |error| Failure::error(format!("{}: {error}", file.display()));
+    File::create(&file).map_err(failed)?;
+    let deadline = Instant::now() + RECOVERY_REQUEST_LIFE;
+    while file.exists() && Instant::now() < deadline {
+        sleep(POLL).await;
+    }
+    match fs::remove_file(&file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(failed(error)),
+        Ok(()) => Err(Failure::error(format!(
+            "nothing was changed: {} is not the data directory of {}, or that member has ended or has a leader again",
+            data_dir.display(),
+            best.name
+        ))),
+    }
+}
+
+/// Polls the metrics, which need no login.
+async fn until_alone(global: &Global, best: &Best) -> Result<(), Failure> {
+    let (reader, deadline) = (Reader::new(global)?, Instant::now() + RESTART_TIMEOUT);
+    let (client, mut led_since) = (global.client()?, None);
+    while Instant::now() < deadline {
+        for endpoint in global.options.endpoints.iter().chain([&best.endpoint]) {
+            let Ok(client) = client.at(endpoint) else { continue };
+            let text = reader.metrics(&client, endpoint).await.unwrap_or_default();
+            let is_best = label(&text, "etcd_server_id") == Some(format!("{:x}", best.id));
+            if is_best && value(&text, "etcd_server_has_leader") == Some(1.0) {
+                if Leadership::parse(&text).reached.is_empty() {
+                    return Ok(());
+                }
+                // For a moment, it may still know the survivors that it has removed.
+                if led_since.get_or_insert_with(Instant::now).elapsed() > RECOVERY_REQUEST_LIFE {
+                    return Err(Failure::error(
+                        "the quorum has returned; `kvctl member list` shows its members",
+                    ));
+                }
+            }
+        }
+        sleep(POLL).await;
+    }
+    Err(Failure::error(format!("{} does not serve yet; its log says why", best.name)))
+}
