@@ -11,8 +11,8 @@ use kvd_tests::fault::metrics::metric;
 use kvd_tests::http::ask;
 use serde_json::{Value, json};
 
-/// Seven of them are sled's, and one waits for the end of this test.
-const THREADS_MAX: usize = 12 + 1;
+/// Seven of them are sled's, one polls the free space, and one waits for the end of this test.
+const THREADS_MAX: usize = 13 + 1;
 
 #[test]
 fn an_idle_member_has_few_threads_and_syncs_nothing() -> Result<()> {
