@@ -117,7 +117,7 @@ fn choose(view: &View) -> Result<Best, Failure> {
     };
     if lost_quorum(view).is_none() {
         return refuse(
-            "a quorum answers, so nothing is lost. `kvctl doctor` says what else is wrong",
+            "a quorum answers, as far as these endpoints show. `kvctl doctor` says what else is wrong",
         );
     }
     let answering = || view.rows.iter().filter_map(|row| Some((row, row.state.as_ref().ok()?)));

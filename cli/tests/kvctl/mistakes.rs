@@ -13,30 +13,6 @@ use crate::office::Office;
 use crate::support::{KVCTL, encrypted, endpoint, kvctl, patient, start, works};
 
 #[test]
-fn the_doctor_needs_no_quorum_with_users_on() -> Result<()> {
-    let mut cluster = Cluster::start_in_memory(&crate::server()?, 3, &[])?;
-    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
-        works(kvctl(&cluster).args(words.split(' ')))?;
-    }
-    (1..3).try_for_each(|member| cluster.member(member).kill())?;
-    let living = cluster.endpoints().remove(0);
-    wait::ok("the doctor finds the quorum lost", || {
-        let mut doctor = crate::support::bare(KVCTL);
-        doctor.args([
-            "doctor",
-            "--user=root:secret",
-            "--command-timeout=1s",
-            "--endpoints",
-            &living,
-        ]);
-        let text = String::from_utf8(running::output(&mut doctor, b"")?.stdout)?;
-        ensure!(text.starts_with("problem: the quorum is lost: 1 of 3"), "{text}");
-        ensure!(text.contains("is alive") && !text.contains("does not answer"), "{text}");
-        Ok(())
-    })
-}
-
-#[test]
 fn an_encrypted_member_is_explained() -> Result<()> {
     let (office, data) = (Office::new()?, memory_folder()?);
     let place = Place::new(data.path().to_owned());

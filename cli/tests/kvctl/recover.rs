@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use kvd_kit::cluster::Cluster;
 use kvd_kit::{running, wait};
 
-use crate::support::{KVCTL, bare};
+use crate::support::{KVCTL, bare, kvctl, works};
 
 /// The output on both streams, or that as an error.
 fn run(endpoints: &[String], words: &str) -> Result<String> {
@@ -80,4 +80,28 @@ fn it_needs_no_login_and_works_again_without_a_restart() -> Result<()> {
     cluster.member(added).kill()?;
     wait::ok("the member continues again", || run(own, &recover))?;
     run(own, "--user=root:secret put k v").map(drop)
+}
+
+#[test]
+fn the_doctor_needs_no_quorum_with_users_on() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 3, &[])?;
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        works(kvctl(&cluster).args(words.split(' ')))?;
+    }
+    (1..3).try_for_each(|member| cluster.member(member).kill())?;
+    let living = cluster.endpoints().remove(0);
+    wait::ok("the doctor finds the quorum lost", || {
+        let mut doctor = bare(KVCTL);
+        doctor.args([
+            "doctor",
+            "--user=root:secret",
+            "--command-timeout=1s",
+            "--endpoints",
+            &living,
+        ]);
+        let text = String::from_utf8(running::output(&mut doctor, b"")?.stdout)?;
+        ensure!(text.starts_with("problem: the quorum is lost: 1 of 3"), "{text}");
+        ensure!(text.contains("is alive") && !text.contains("does not answer"), "{text}");
+        Ok(())
+    })
 }

@@ -56,8 +56,8 @@ pub(super) fn diagnosis(view: &View) -> Vec<Finding> {
             return lone.collect();
         }
         return vec![problem(
-            "no member leads, although a quorum answers, so writes wait".to_owned(),
-            "check the members' disks, and the network between them; a quorum of them must be healthy",
+            "no member leads, so writes wait".to_owned(),
+            "check the members' disks, and the network between them; a quorum of them must run and be healthy",
         )];
     };
     let how = match best_survivor(view) {
