@@ -260,8 +260,12 @@ fn a_full_member_recovers_once_the_others_have_less_data() -> Result<()> {
     on_private_volumes(&[48, 128, 128], |mut writer| {
         let small = writer.cluster.endpoints().remove(0);
         while writer.put(|_| 1000, None)? {}
-        let health = http::ask(&writer.cluster.endpoints()[1], "GET", "/health", "")?;
-        ensure!(health.status == 503, "writes are refused, but the cluster is healthy");
+        // A large transaction is refused while small ones still fit, and the cluster is healthy as long as they do.
+        wait::until("small writes are refused, and the cluster is unhealthy", || {
+            let had_room = writer.put(|_| 10, None)?;
+            let health = http::ask(&writer.cluster.endpoints()[1], "GET", "/health", "")?;
+            Ok(!had_room && health.status == 503)
+        })?;
         writer.delete(1)?;
         writer.delete(1)?;
         writer.compact()?;
