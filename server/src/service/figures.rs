@@ -4,12 +4,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, fs};
 
-use bytes::Bytes;
-use kvd_core::command::{Limits, RangeQuery, UNLIMITED};
+use kvd_core::command::{Limits, UNLIMITED};
 use kvd_core::ids::MemberId;
 use kvd_core::quota::Quota;
-use kvd_core::range::KeyRange;
-use kvd_core::view::Access;
 use kvd_member::error::Unavailable;
 use kvd_member::handover::{Reason, Record};
 use kvd_member::node::{Node, Status};
@@ -36,7 +33,7 @@ pub(crate) fn text(node: &Node, metrics: &Metrics, status: &Status) -> Result<St
     metrics.quotas().set(node.writer().quotas().into_iter().map(quota_row));
     set_handovers(metrics.members(), &node.handovers());
     set_process(metrics.figures());
-    metrics.figures().compacted_by_kubernetes.set(is_compacted_by_kubernetes(node).into());
+    metrics.figures().compacted_by_kubernetes.set(node.is_compacted_by_kubernetes().into());
     let alarms = status.alarms.iter().map(|(member, kind)| (member.to_string(), kind.name()));
     metrics.members().set_alarms(alarms);
     metrics.figures().compacted.set(status.compacted.map_or(0, |revision| revision.0));
@@ -132,14 +129,6 @@ fn set_process(figures: &Figures) {
         figures.open_fds.set(signed(open.count() as u64).saturating_sub(1));
     }
     figures.max_fds.set(descriptors_max());
-}
-
-/// API servers agree on each compaction through this key.
-fn is_compacted_by_kubernetes(node: &Node) -> bool {
-    let key = KeyRange::Key(Bytes::from_static(b"compact_rev_key"));
-    let query = RangeQuery { count_only: true, ..RangeQuery::latest(key) };
-    let found = node.applied_state().range_uncounted(&query, Access::Memory);
-    matches!(found, Ok(Ok(answer)) if answer.count > 0)
 }
 
 /// The limit of open descriptors of the process.

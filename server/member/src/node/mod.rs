@@ -6,10 +6,11 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kvd_core::command::{AlarmKind, ClusterVersion};
+use kvd_core::command::{AlarmKind, ClusterVersion, RangeQuery};
 use kvd_core::ids::{MemberId, Revision};
+use kvd_core::range::KeyRange;
 use kvd_core::state::State;
-use kvd_core::view::{StateHash, View};
+use kvd_core::view::{Access, StateHash, View};
 use kvd_telemetry::traces::Traces;
 use tokio::sync::watch;
 
@@ -161,6 +162,14 @@ impl Node {
     /// For each other member, whether it responds to this one, from a distance that the flags allow.
     pub fn reachable(&self) -> BTreeMap<MemberId, bool> {
         self.cluster.peers.reachable()
+    }
+
+    /// Whether the store has the key through which API servers agree on each compaction.
+    pub fn is_compacted_by_kubernetes(&self) -> bool {
+        let key = KeyRange::Key(bytes::Bytes::from_static(b"compact_rev_key"));
+        let query = RangeQuery { count_only: true, ..RangeQuery::latest(key) };
+        let found = self.cluster.view().range_uncounted(&query, Access::Memory);
+        matches!(found, Ok(Ok(answer)) if answer.count > 0)
     }
 
     /// Whether neither the state nor the log knows of another member, present or removed.
