@@ -37,7 +37,16 @@ fn the_survivor_with_the_most_continues() -> Result<()> {
 
     cluster.member(1).kill()?;
     wait::ok("a write", || run(&urls[..1], "put last write"))?;
-    [2, 3, 4].into_iter().try_for_each(|member| cluster.member(member).kill())?;
+    // As the last leader, m0 would send the write to m1 after its return. So m2 leads, and ends last.
+    wait::until("m2 leads", || {
+        let list = run(&urls[..1], "member list")?;
+        let id =
+            list.lines().find(|line| line.contains(", m2,")).and_then(|it| it.split(',').next());
+        let _or_leads_already = run(&urls, &format!("move-leader {}", id.unwrap_or_default()));
+        let status = run(&urls[2..3], "endpoint status")?;
+        Ok(status.split(", ").any(|field| field == "true"))
+    })?;
+    [4, 3, 2].into_iter().try_for_each(|member| cluster.member(member).kill())?;
     cluster.member(1).spawn()?;
     wait::ok("the survivors are compared", || {
         let said = run(&urls[..2], "cluster recover")?;
