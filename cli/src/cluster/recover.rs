@@ -8,7 +8,7 @@ use clap::Args;
 use humantime::format_rfc3339_seconds;
 use kvd_backup::{RECOVERY_REQUEST_LIFE, recovery_request};
 use kvd_core::ids::{Index, MemberId};
-use kvd_inspect::doctor::{best_survivor, lost_quorum, refusal};
+use kvd_inspect::doctor::{answering, best_survivor, lost_quorum, refusal};
 use kvd_inspect::metrics::{label, value};
 use kvd_inspect::survey::{Leadership, Row, View, name};
 use tokio::time::{Instant, sleep};
@@ -52,20 +52,15 @@ impl Recover {
         let view = View::new(None, &Reader::new(global)?.read().await);
         let best = choose(&view)?;
         let mut text = comparison(&view, &best);
-        let mut is_behind_backup = false;
         if let Some(location) = &self.backups {
             let (revision, time) = newest_backup(location).await?;
-            is_behind_backup = revision > best.revision;
             let time = format_rfc3339_seconds(time);
-            text += &format!(
-                "The newest backup ends with revision {revision}, at {time}.
-"
-            );
-        }
-        if is_behind_backup {
-            let advice = "nothing was changed: the backup has more than any survivor. See \"Restoring a whole cluster\" in \
-                          recover.md; to give up its later writes instead, leave out --backups";
-            return Ok(Outcome::failed(text.into(), Failure::error(advice)));
+            text += &format!("The newest backup ends with revision {revision}, at {time}.\n");
+            if revision > best.revision {
+                let advice = "nothing was changed: the backup has more than any survivor. See \"Restoring a whole cluster\" in \
+                              recover.md; to give up its later writes instead, leave out --backups";
+                return Ok(Outcome::failed(text.into(), Failure::error(advice)));
+            }
         }
         let Some(data_dir) = &self.data_dir else {
             return Ok(Outcome::printed(text + &steps(&view, &best)));
@@ -120,16 +115,16 @@ fn choose(view: &View) -> Result<Best, Failure> {
             "a quorum answers, as far as these endpoints show. `kvctl doctor` says what else is wrong",
         );
     }
-    let answering = || view.rows.iter().filter_map(|row| Some((row, row.state.as_ref().ok()?)));
-    let is_compared = |id: &&String| answering().any(|(row, _)| format!("{:x}", row.id) == **id);
-    let mut reached = answering().flat_map(|(_, state)| &state.leadership.reached);
+    let is_compared =
+        |id: &&String| answering(view).any(|(row, _)| format!("{:x}", row.id) == **id);
+    let mut reached = answering(view).flat_map(|(_, state)| &state.leadership.reached);
     if let Some(id) = reached.find(|id| !is_compared(id)) {
         let id = terminal::key(id.as_bytes());
         return refuse(&format!(
             "the member {id} runs too, and may have more. Add its client URL to --endpoints"
         ));
     }
-    match state.last_entry.filter(|_| answering().all(|(_, it)| it.last_entry.is_some())) {
+    match state.last_entry.filter(|_| answering(view).all(|(_, it)| it.last_entry.is_some())) {
         Some((_, last_index)) => Ok(Best {
             id: row.id,
             name: name(row),

@@ -152,7 +152,7 @@ pub fn stop(members: Vec<Member>, patience: Duration) {
     }
 }
 
-/// Reserves free loopback addresses. The system gives them to nobody else for the next minute.
+/// Reserves free loopback addresses. The system gives them to no other process for the next minute.
 pub fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
     (0..count).map(|_| reserve()).collect::<io::Result<_>>().context("looking for free ports")
 }

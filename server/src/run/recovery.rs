@@ -1,5 +1,5 @@
 //! Waits for the request of `kvctl cluster recover`. It is a file in the data directory, because a login needs a quorum,
-//! and whoever can write there could also change the member's flags.
+//! and a user who can write there already controls the member's data.
 
 use std::path::Path;
 use std::time::Duration;

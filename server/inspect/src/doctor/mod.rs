@@ -8,7 +8,7 @@ mod outage;
 mod quotas;
 
 pub use self::members::findings;
-pub use self::outage::{best_survivor, lost_quorum, refusal};
+pub use self::outage::{answering, best_survivor, lost_quorum, refusal};
 pub use self::quotas::quotas;
 
 /// A finding.

@@ -4,7 +4,8 @@ use super::{Finding, advice, problem};
 use crate::survey::{Leadership, Row, State, View, name};
 use crate::text;
 
-fn answering(view: &View) -> impl Iterator<Item = (&Row, &State)> {
+/// The members that answer, with their states.
+pub fn answering(view: &View) -> impl Iterator<Item = (&Row, &State)> {
     view.rows.iter().filter_map(|row| Some((row, row.state.as_ref().ok()?)))
 }
 
