@@ -55,6 +55,7 @@ networkPolicy:
   metrics: [{ipBlock: {cidr: 10.1.0.0/16}}]
 metrics: {serviceMonitor: {enabled: true, labels: {release: prometheus}}}
 backup: {to: "file:///backup/kvd", every: 30m, keep: 24h, credentialsSecret: s3, keySecret: key, volumeClaim: shared}
+restore: {from: "file:///backup/old", at: "7", history: "1f"}
 metallb:
   addresses: [10.0.50.20/32]
   mode: bgp
@@ -79,6 +80,9 @@ const REFUSED: &[(&str, &str)] = &[
     ("metallb: {bgpPeers: [{peerASN: 1}]}", "metallb.bgpPeers needs"),
     ("backup: {to: \"file:///elsewhere\", volumeClaim: a}", "must be in file:///backup/"),
     ("backup: {to: \"file:///backup/a\"}", "name its claim in backup.volumeClaim"),
+    ("restore: {from: 's3://a'}\nconfig: {initialClusterState: existing}", "founds a cluster"),
+    ("restore: {at: '7'}", "need the location"),
+    ("restore: {from: /backup/a.db}", "backup.volumeClaim"),
     ("backup: {every: 1h}", "backup.to is empty"),
     ("image: {tag: \"a\\x9bb\"}", "control character"),
 ];

@@ -18,6 +18,7 @@ pub mod fault;
 pub mod http;
 pub mod manual;
 pub mod migration;
+pub mod operator;
 pub mod pki;
 pub mod process;
 pub mod raw;

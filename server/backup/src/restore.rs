@@ -26,7 +26,7 @@ use kvd_core::mvcc::LargeBlock;
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::founding::Founding;
 use kvd_etcd_files::SnapshotFile;
-use kvd_storage::datadir::{DataDir, Identity, Marker, NewMemberDir};
+use kvd_storage::datadir::{DataDir, Identity, Marker, NewMemberDir, Stopped};
 use kvd_storage::fs::{Disk, RealDisk};
 use kvd_storage::log::{Options as LogOptions, RaftLog, Step, StoredVote};
 use kvd_storage::receive::Receiver;
@@ -62,6 +62,16 @@ impl Restore {
     /// Refuses wrong flags, before the time for reading a snapshot is spent.
     pub fn check(&self) -> anyhow::Result<()> {
         member_flags(self)?.wal_dir.as_deref().map_or(Ok(()), check_empty)
+    }
+
+    /// Whether the data directory already belongs to the member and the cluster that this restore would create.
+    pub fn is_done(&self) -> anyhow::Result<bool> {
+        let config = member_flags(self)?;
+        let data_dir = self.data_dir.as_ref().unwrap_or(&config.data_dir);
+        let found = data_dir.exists().then(|| Stopped::find(data_dir)).transpose();
+        let found = found.with_context(|| data_dir.display().to_string())?;
+        let owner = found.and_then(|found| found.identity);
+        Ok(owner.is_some_and(|it| (it.cluster, it.member) == ids(&config)))
     }
 }
 
@@ -165,6 +175,15 @@ fn and_remains(error: anyhow::Error, folder: &Path, cleared: anyhow::Result<()>)
     }
 }
 
+fn ids(config: &Config) -> (ClusterId, MemberId) {
+    let token = &config.initial_cluster_token;
+    let founders = member_id::founders(&config.initial_cluster, token);
+    (
+        member_id::cluster(founders.keys()),
+        member_id::founding_member(config.listed_peer_urls(), token),
+    )
+}
+
 fn build(
     read: impl FnOnce(Take<'_>) -> anyhow::Result<()> + Send,
     config: &Config,
@@ -172,13 +191,9 @@ fn build(
     revisions_skipped: i64,
 ) -> anyhow::Result<(Identity, Revision)> {
     let founders = member_id::founders(&config.initial_cluster, &config.initial_cluster_token);
-    let own = config.listed_peer_urls();
+    let (cluster, member) = ids(config);
     let random = rand::rngs::SysRng.try_next_u64().context("the system has no random numbers")?;
-    let identity = Identity {
-        cluster: member_id::cluster(founders.keys()),
-        member: member_id::founding_member(own, &config.initial_cluster_token),
-        incarnation: Incarnation(random.max(1)),
-    };
+    let identity = Identity { cluster, member, incarnation: Incarnation(random.max(1)) };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(root));
     let mut data_dir = DataDir::open_or_create(Arc::clone(&disk), root, Some(identity))?;
     let members = Membership { voters: vec![founders.keys().copied().collect()], nodes: founders };

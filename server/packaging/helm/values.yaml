@@ -146,6 +146,15 @@ backup:
   # Volume that all members share (ReadWriteMany), mounted at /backup.
   volumeClaim: ""
 
+# Founds the cluster from a backup, on empty volumes. It uses the secrets and the volume of `backup`.
+restore:
+  # A location as in backup.to, or a snapshot file in /backup/.
+  from: ""
+  # A revision or a time in UTC, as text; by default the newest state.
+  at: ""
+  # The history, if the location has several.
+  history: ""
+
 # Objects for MetalLB, which gives the service an address of your own network. Needs the type LoadBalancer.
 metallb:
   # Addresses or ranges, such as 10.0.50.20/32. Without any, no objects are created.

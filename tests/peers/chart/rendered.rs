@@ -60,9 +60,14 @@ impl Rendered {
     }
 
     fn pod(&self, at: u64) -> Result<Pod> {
+        self.container(at, "containers")
+    }
+
+    /// The first of a pod's `containers` or `initContainers`.
+    pub(super) fn container(&self, at: u64, list: &str) -> Result<Pod> {
         let set = self.first("StatefulSet")?;
         let name = format!("{}-{at}", text(&set["metadata"]["name"])?);
-        let container = &set["spec"]["template"]["spec"]["containers"][0];
+        let container = &set["spec"]["template"]["spec"][list][0];
         let mut pod = Pod { name, words: Vec::new(), environment: Vec::new() };
         for variable in container["env"].as_array().context("env")? {
             let value = match variable.get("value") {

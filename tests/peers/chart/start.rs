@@ -5,10 +5,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use kvd_cluster::{Member, Plan};
-use kvd_kit::cluster::Place;
+use kvd_kit::cluster::{Cluster, Place, Program};
 use kvd_kit::programs;
 use kvd_kit::wait;
 use kvd_tests::http;
+use kvd_tests::operator::Operator;
 use kvd_tests::pki::Pki;
 
 use super::rendered::{Pod, Rendered, text};
@@ -54,7 +55,7 @@ impl Machine {
         let place = &self.places[at];
         let program = programs::command(programs::kvd()?);
         let folder = place.folder.join(&pod.name);
-        std::fs::create_dir(&folder)?;
+        std::fs::create_dir_all(&folder)?;
         let urls = (place.client_url(), place.peer_url());
         let mut plan = Plan::new(program, pod.name.clone(), folder, urls.0, urls.1);
         plan.arguments = pod.words[1..].to_vec();
@@ -127,5 +128,38 @@ fn its_commands_start_a_cluster_that_grows() -> Result<()> {
         "status",
     ])?;
     ensure!(listed.starts_with(&format!("{shared}/m/kvd-1,")), "{listed}");
+    Ok(())
+}
+
+#[test]
+fn its_commands_restore_a_backup_only_into_empty_volumes() -> Result<()> {
+    let old = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+    let operator = Operator::new(&old.endpoints())?;
+    operator.write_data()?;
+    operator.run("kvctl snapshot save a.db && cp a.db b.db")?;
+    let folder = tempfile::tempdir()?;
+    let machine = Machine::new(folder.path(), 3)?;
+    let restoring = |file: &str| {
+        Rendered::new(&format!("backup: {{volumeClaim: a}}\nrestore: {{from: /backup/{file}}}\n"))
+    };
+    let restore = |rendered: &Rendered, at: usize| {
+        let volume = [("/backup".to_owned(), operator.directory().display().to_string())];
+        let pod = machine.adapt(&rendered.container(at as u64, "initContainers")?, at);
+        operator.run(&pod.replaced(&volume).words.join(" "))
+    };
+    let rendered = restoring("a.db")?;
+    let mut members = Vec::new();
+    for (at, pod) in rendered.pods()?.iter().enumerate() {
+        restore(&rendered, at)?;
+        members.push(machine.start(&machine.adapt(pod, at), at)?);
+    }
+    let new = Operator::new(&[format!("http://{}:2379", machine.places[0].address)])?;
+    new.ensure_data()?;
+
+    members[0].kill()?;
+    ensure!(restore(&rendered, 0)?.contains("nothing was changed"));
+    ensure!(restore(&restoring("b.db")?, 0).is_err(), "another backup seems to be restored");
+    members[0].spawn()?;
+    ensure!(new.insist("kvctl get after")? == "after\nthe-remedy\n");
     Ok(())
 }

@@ -43,6 +43,9 @@ pub(super) struct Restore {
     /// URLs at which the other members reach this one [default: http://localhost:2380]
     #[arg(long, value_name = "URLS")]
     initial_advertise_peer_urls: Option<String>,
+    /// Succeed without a change if the data directory has this member of the cluster with this token; for init containers
+    #[arg(long, requires = "initial_cluster_token")]
+    once: bool,
     /// Accept a missing or wrong SHA-256, if the content is consistent
     #[arg(long)]
     skip_hash_check: bool,
@@ -85,6 +88,11 @@ impl Restore {
             skip_hash_check: self.skip_hash_check,
             revisions_skipped,
         };
+        if self.once && options.is_done().map_err(|error| Failure::error(format!("{error:#}")))? {
+            return Ok(Outcome::printed(
+                "This member was restored before, so nothing was changed\n",
+            ));
+        }
         let progress = Progress::new(called, &format!("restoring {}", file.display()));
         let (restored, lines) = self.restore(&options).await?;
         drop(progress);

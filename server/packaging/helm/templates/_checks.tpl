@@ -39,8 +39,19 @@
 {{- if and (hasPrefix "file:" .to) (not (and .volumeClaim (hasPrefix "file:///backup/" .to))) -}}
 {{- fail "backup.to: a folder must be in file:///backup/, on a volume that all members share: name its claim in backup.volumeClaim" -}}
 {{- end -}}
-{{- if and (not .to) (or .every .keep .credentialsSecret .keySecret .volumeClaim) -}}
+{{- if and (not .to) (or .every .keep (and (not $.Values.restore.from) (or .credentialsSecret .keySecret .volumeClaim))) -}}
 {{- fail "backup.to is empty, so the other settings in backup have no effect: say where the backups go" -}}
+{{- end -}}
+{{- end -}}
+{{- with .Values.restore -}}
+{{- if and .from (ne $.Values.config.initialClusterState "new") -}}
+{{- fail "restore.from founds a cluster: set it to \"\" together with config.initialClusterState \"existing\", or a replaced volume would get the old backup" -}}
+{{- end -}}
+{{- if and (or .at .history) (not (contains "://" .from)) -}}
+{{- fail "restore.at and restore.history need the location of scheduled backups in restore.from" -}}
+{{- end -}}
+{{- if and (regexMatch "^(file://)?/" .from) (not $.Values.backup.volumeClaim) -}}
+{{- fail "restore.from: name the claim of that volume in backup.volumeClaim" -}}
 {{- end -}}
 {{- end -}}
 {{- include "kvd.check-growth" . -}}

@@ -22,19 +22,19 @@ spec:
   {{- include "kvd.pod" . | nindent 2 }}
   # kvd ends at most 30 s after the signal, which comes after the pause in preStop.
   terminationGracePeriodSeconds: 45
+  {{- if .Values.restore.from }}
+  initContainers:
+    {{- include "kvd.restore" . | nindent 4 }}
+  {{- end }}
   containers:
     - name: kvd
       {{- include "kvd.container" . | nindent 6 }}
+      {{- include "kvd.pause-before-stop" . | nindent 6 }}
       command:
         - kvd
         {{- include "kvd.flags" . | nindent 8 }}
       env:
-        - name: POD_NAME
-          valueFrom: {fieldRef: {fieldPath: metadata.name}}
-        - name: INITIAL_CLUSTER
-          valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: members}}
-        - name: INITIAL_CLUSTER_STATE
-          valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: state}}
+        {{- include "kvd.identity" . | nindent 8 }}
         # For `kubectl exec POD -- kvctl`.
         - name: KVCTL_ENDPOINTS
           value: {{ include "kvd.client-url" (dict "root" . "pod" "$(POD_NAME)") | toJson }}
@@ -81,12 +81,7 @@ spec:
         {{- if $peers }}
         - {name: peers, mountPath: /etc/kvd/peers, readOnly: true}
         {{- end }}
-        {{- if .Values.backup.keySecret }}
-        - {name: backup-key, mountPath: /etc/kvd/backup, readOnly: true}
-        {{- end }}
-        {{- if .Values.backup.volumeClaim }}
-        - {name: backup, mountPath: /backup}
-        {{- end }}
+        {{- include "kvd.backup-mounts" . | nindent 8 }}
   {{- if or $clients $peers .Values.backup.keySecret .Values.backup.volumeClaim }}
   volumes:
     {{- range $port, $secret := dict "clients" $clients "peers" $peers }}
@@ -120,6 +115,62 @@ spec:
       persistentVolumeClaim: {claimName: {{ toJson . }}}
     {{- end }}
   {{- end }}
+{{- end -}}
+
+{{/* The variables that tell a pod which member it is. */}}
+{{- define "kvd.identity" -}}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: INITIAL_CLUSTER
+  valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: members}}
+- name: INITIAL_CLUSTER_STATE
+  valueFrom: {configMapKeyRef: {name: {{ print (include "kvd.name" .) "-initial-cluster" | toJson }}, key: state}}
+{{- end -}}
+
+{{- define "kvd.backup-mounts" -}}
+{{- if .Values.backup.keySecret }}
+- {name: backup-key, mountPath: /etc/kvd/backup, readOnly: true}
+{{- end }}
+{{- if .Values.backup.volumeClaim }}
+- {name: backup, mountPath: /backup}
+{{- end }}
+{{- end -}}
+
+{{/* The container that fills an empty volume from a backup. It runs at each start of the pod, and knows its own work by the
+token, so it fails on a volume with any other data. */}}
+{{- define "kvd.restore" -}}
+{{- $restore := .Values.restore -}}
+- name: restore
+  {{- include "kvd.container" . | nindent 2 }}
+  command:
+    - kvctl
+    - snapshot
+    - restore
+    - {{ toJson $restore.from }}
+    {{- range $flag := list "at" "history" }}
+    {{- with index $restore $flag }}
+    - {{ print "--" $flag "=" . | toJson }}
+    {{- end }}
+    {{- end }}
+    {{- if and .Values.backup.keySecret (contains "://" $restore.from) }}
+    - --backup-key-file=/etc/kvd/backup/backup.key
+    {{- end }}
+    - --once
+    - --name=$(POD_NAME)
+    - --data-dir=/var/lib/kvd/data
+    - --initial-cluster=$(INITIAL_CLUSTER)
+    - {{ print "--initial-cluster-token=restored-" (toJson $restore | sha256sum | trunc 16) | toJson }}
+    - {{ print "--initial-advertise-peer-urls=" (include "kvd.peer-url" (dict "root" . "pod" "$(POD_NAME)")) | toJson }}
+  env:
+    {{- include "kvd.identity" . | nindent 4 }}
+  {{- with .Values.backup.credentialsSecret }}
+  envFrom:
+    - secretRef: {name: {{ toJson . }}}
+  {{- end }}
+  resources: {{ toJson .Values.deployment.resources }}
+  volumeMounts:
+    - {name: data, mountPath: /var/lib/kvd}
+    {{- include "kvd.backup-mounts" . | nindent 4 }}
 {{- end -}}
 
 {{/* Changes whenever an upgrade would restart the members. */}}

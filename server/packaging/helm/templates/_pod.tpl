@@ -19,11 +19,14 @@ securityContext: {{ toJson .Values.deployment.podSecurityContext }}
 {{- define "kvd.container" -}}
 image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | toJson }}
 imagePullPolicy: {{ toJson .Values.image.pullPolicy }}
-# Nodes need a moment to send new connections elsewhere.
-lifecycle:
-  preStop: {sleep: {seconds: 5}}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end -}}
+
+{{- define "kvd.pause-before-stop" -}}
+# Nodes need a moment to send new connections elsewhere.
+lifecycle:
+  preStop: {sleep: {seconds: 5}}
 {{- end -}}

@@ -32,6 +32,7 @@ spec:
       containers:
         - name: gateway
           {{- include "kvd.container" . | nindent 10 }}
+          {{- include "kvd.pause-before-stop" . | nindent 10 }}
           command:
             - kvd
             - gateway
