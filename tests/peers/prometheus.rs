@@ -87,20 +87,15 @@ impl Prometheus {
             ("for: 1m", "for: 1s"),
             ("[15m]", "[20s]"),
             ("[5m]", "[10s]"),
+            (":1m]", ":1s]"),
         ] {
             alerts = alerts.replace(slow, fast);
         }
         fs::write(folder.join("alerts.yaml"), alerts)?;
-        let targets: Vec<String> = members
-            .members()
-            .iter()
-            .map(|member| member.client_url().trim_start_matches("http://").to_owned())
-            .collect();
-        let config = format!(
-            "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\n\
+        set_targets(folder, &members.endpoints())?;
+        let config = "global: {scrape_interval: 1s, evaluation_interval: 1s}\n\
              rule_files: [alerts.yaml]\n\
-             scrape_configs:\n- job_name: kvd\n  static_configs:\n  - targets: {targets:?}\n"
-        );
+             scrape_configs:\n- job_name: kvd\n  file_sd_configs: [{files: [targets.json]}]\n";
         fs::write(folder.join("prometheus.yml"), config)?;
         let free = format!("127.0.0.1:{}", free_port()?);
         let process = Command::new(program)
@@ -133,6 +128,13 @@ impl Prometheus {
             Ok(())
         })
     }
+}
+
+/// Changes the targets while Prometheus runs, as Kubernetes does when pods come and go.
+fn set_targets(folder: &std::path::Path, endpoints: &[String]) -> anyhow::Result<()> {
+    let targets = Vec::from_iter(endpoints.iter().map(|url| url.trim_start_matches("http://")));
+    fs::write(folder.join("next"), serde_json::json!([{ "targets": targets }]).to_string())?;
+    Ok(fs::rename(folder.join("next"), folder.join("targets.json"))?)
 }
 
 /// Operations of every counted kind, at each member.
@@ -196,19 +198,27 @@ fn prometheus_sees_what_happens() -> anyhow::Result<()> {
     // With these short ranges, one late heartbeat fires an alert for some seconds.
     let none_fires = "absent(ALERTS{alertstate=\"firing\"})";
     prometheus.wait(none_fires, |value| value.is_some()).context("alerts of a healthy cluster")?;
+    let fires = |alert: &str| {
+        let firing = format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}");
+        prometheus.wait(&firing, |value| value.is_some())
+    };
+    let endpoints = cluster.endpoints();
+    let alarm = r#"{"action":"ACTIVATE","alarm":"NOSPACE","memberID":"1"}"#;
+    http::ask(&endpoints[0], "POST", "/v3/maintenance/alarm", alarm)?;
+    fires("KvdAlarm")?;
     cluster.member(2).kill()?;
-    prometheus
-        .wait("ALERTS{alertname=\"KvdMemberDown\",alertstate=\"firing\"}", |it| it.is_some())?;
+    fires("KvdMemberDown")?;
     ensure!(
         prometheus.query("ALERTS{alertname=\"KvdNoQuorum\"}")?.is_none(),
         "two of three suffice"
     );
+    set_targets(folder.path(), &endpoints[..2])?;
+    fires("KvdMemberAbsent")?;
     cluster.member(1).kill()?;
-    for alert in ["KvdNoQuorum", "KvdNoLeader"] {
-        let firing = format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}");
-        prometheus.wait(&firing, |value| value.is_some())?;
-    }
-    Ok(())
+    fires("KvdNoQuorum")?;
+    fires("KvdNoLeader")?;
+    set_targets(folder.path(), &[])?;
+    fires("KvdClusterAbsent")
 }
 
 /// One planted cause for each alert.
@@ -222,7 +232,7 @@ fn each_alert_fires_for_its_reason() -> anyhow::Result<()> {
     for line in rules.lines() {
         if let Some((_, alert)) = line.split_once("- alert: ") {
             ensure!(cases.contains(&format!("alertname=\"{alert}\"")), "{alert} has no case");
-            let link = format!("runbook: runbooks.md#{}\n", alert.to_lowercase());
+            let link = format!("/runbooks.md#{}\n", alert.to_lowercase());
             let has_section = runbooks.contains(&format!("## {alert}\n"));
             ensure!(rules.contains(&link) && has_section, "{alert} has no runbook");
         }
