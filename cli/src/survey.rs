@@ -9,9 +9,10 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use kvd_client::proto::etcdserverpb::{Member, StatusResponse};
 use kvd_client::{Client, Error};
-use kvd_inspect::survey::{Answer, Figures, Reading, Seen};
+use kvd_inspect::survey::{Answer, Figures, Reading, Row, Seen, View};
 use tokio::time::{Instant, timeout};
 
+use crate::connect::diagnosis::certificate_remedy;
 use crate::connect::metrics;
 use crate::failure::Failure;
 use crate::global::Global;
@@ -154,6 +155,18 @@ impl<'a> Reader<'a> {
         }
         Err(silent)
     }
+}
+
+/// The endpoints of the members that do not answer because a certificate is refused, each with its remedy.
+pub(crate) async fn refused_certificates<'a>(
+    global: &Global,
+    view: &'a View,
+) -> Vec<(&'a str, &'static str)> {
+    let examine = async |row: &'a Row| {
+        Some((&*row.endpoint, certificate_remedy(&row.endpoint, &global.encryption).await?))
+    };
+    let silent = view.rows.iter().filter(|row| row.state.is_err());
+    join_all(silent.map(examine)).await.into_iter().flatten().collect()
 }
 
 fn reason(error: Error) -> String {

@@ -7,6 +7,7 @@ pub mod backups;
 pub mod credentials;
 pub mod grpc;
 pub mod http;
+pub mod incidents;
 pub mod peer;
 mod run;
 pub mod service;

@@ -10,6 +10,7 @@ mod compression;
 mod console;
 mod damage;
 mod diverged;
+mod drills;
 mod fatal;
 mod hazards;
 mod idle;

@@ -14,6 +14,7 @@ use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::load::{Load, Shape};
 use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::fault::steady;
+use kvd_tests::operator::Operator;
 use tonic::{Code, Status};
 
 /// Space for the preallocated log and the reserve, and little more.
@@ -50,6 +51,22 @@ fn a_single_member_refuses_what_grows_and_resumes() -> anyhow::Result<()> {
         ensure!(caller.get("k02")?.is_some(), "a write before the full disk was lost");
         ensure!(caller.get("k01")?.is_none(), "a delete on a full disk was lost");
         resumes(disk.fill()?, &caller, &endpoint)
+    })
+}
+
+#[test]
+fn the_doctors_commands_empty_a_disk_that_is_full_of_history() -> anyhow::Result<()> {
+    in_private_mounts(&["mkfs.ext4"], || {
+        let disk = LoopDisk::new(Kind::Ext4, DISK_BYTES)?;
+        let cluster = Cluster::start_in(&Program::kvd()?, &[disk.path().to_owned()], &[])?;
+        let operator = Operator::new(&cluster.endpoints())?;
+        operator.write_data()?;
+        operator.run("while head -c 1000000 /dev/urandom | kvctl put large; do :; done")?;
+        for command in operator.remedy("is nearly full", "kvctl")? {
+            operator.insist(&command)?;
+        }
+        operator.ensure_data()?;
+        operator.until_sound(&[])
     })
 }
 

@@ -10,7 +10,7 @@ use kvd_backup::{RECOVERY_REQUEST_LIFE, recovery_request};
 use kvd_core::ids::{Index, MemberId};
 use kvd_inspect::doctor::{answering, best_survivor, lost_quorum, refusal};
 use kvd_inspect::metrics::{label, value};
-use kvd_inspect::survey::{Leadership, Row, View, name};
+use kvd_inspect::survey::{Row, View, name};
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
@@ -18,7 +18,7 @@ use crate::global::Global;
 use crate::output::progress::note;
 use crate::output::question::{agrees, has_person};
 use crate::output::{Format, Outcome, terminal};
-use crate::survey::Reader;
+use crate::survey::{Reader, refused_certificates};
 use crate::transfer::snapshot::backups;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -50,6 +50,12 @@ impl Recover {
     pub(super) async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         global.printer.allow(&[Format::Simple])?;
         let view = View::new(None, &Reader::new(global)?.read().await);
+        if let Some((endpoint, remedy)) = refused_certificates(global, &view).await.first() {
+            let endpoint = terminal::key(endpoint.as_bytes());
+            return Err(Failure::error(format!(
+                "nothing was changed: a member runs at {endpoint}, and may have a quorum, but a certificate is refused: {remedy}"
+            )));
+        }
         let best = choose(&view)?;
         let mut text = comparison(&view, &best);
         if let Some(location) = &self.backups {
@@ -218,10 +224,11 @@ async fn until_alone(global: &Global, best: &Best) -> Result<(), Failure> {
             let text = reader.metrics(&client, endpoint).await.unwrap_or_default();
             let is_best = label(&text, "etcd_server_id") == Some(format!("{:x}", best.id));
             if is_best && value(&text, "etcd_server_has_leader") == Some(1.0) {
-                if Leadership::parse(&text).reached.is_empty() {
+                // This metric has one series for each member in its membership, reachable or not.
+                if text.matches("\nkvd_state_hash_diverged{").count() == 1 {
                     return Ok(());
                 }
-                // For a moment, it may still know the survivors that it has removed.
+                // It leads for a moment before it has applied the removal of the others.
                 if led_since.get_or_insert_with(Instant::now).elapsed() > RECOVERY_REQUEST_LIFE {
                     return Err(Failure::error(
                         "the quorum has returned; `kvctl member list` shows its members",

@@ -9,6 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_inspect::doctor::ROTATION;
 use kvd_tls::{Cause, Refusal};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
@@ -131,26 +132,24 @@ pub(crate) async fn annotate<T>(endpoints: &[String], encryption: &Encryption) -
     pending().await
 }
 
-/// Whether the TLS handshake with an endpoint fails because one end refuses the other's certificate.
-pub(crate) async fn refuses_certificate(endpoint: &str, encryption: &Encryption) -> bool {
-    use Cause::{
-        BadCertificate, Expired, NoCertificate, NotYetValid, RefusedByOther, Revoked,
-        UnknownAuthority, WrongName,
-    };
-    let Some(Hopeless::Refused(refusal)) = examine(endpoint, encryption).await else {
-        return false;
-    };
-    [
-        Expired,
-        NotYetValid,
-        UnknownAuthority,
-        WrongName,
-        Revoked,
-        NoCertificate,
-        BadCertificate,
-        RefusedByOther,
-    ]
-    .contains(&refusal.cause)
+/// The remedy, if the TLS handshake with an endpoint fails because one end refuses the other's certificate.
+pub(crate) async fn certificate_remedy(
+    endpoint: &str,
+    encryption: &Encryption,
+) -> Option<&'static str> {
+    let Hopeless::Refused(refusal) = examine(endpoint, encryption).await? else { return None };
+    Some(match refusal.cause {
+        Cause::Expired | Cause::NotYetValid | Cause::Revoked | Cause::BadCertificate => ROTATION,
+        Cause::NoCertificate => "it needs a client certificate: add --cert and --key",
+        Cause::RefusedByOther => {
+            "it refuses the certificate in --cert; `kvctl tls inspect` with that file shows its dates and its CA"
+        }
+        Cause::UnknownAuthority => "name the CA of its certificate with --cacert",
+        Cause::WrongName => {
+            "use an address that its certificate names, or add this one to the certificate"
+        }
+        _ => return None,
+    })
 }
 
 /// Prints why no endpoint answers yet. Returns only if none of them ever will.

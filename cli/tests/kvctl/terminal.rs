@@ -122,6 +122,11 @@ fn asks(server: &Program) -> Result<()> {
         let keys: Vec<&str> = keys.lines().filter(|line| !line.is_empty()).collect();
         assert_eq!(keys.join("\n"), left);
     }
+    let screen = terminal.screen()?;
+    let way_back = screen.lines().find_map(|line| line.split_once("deleted: "));
+    terminal.run(way_back.with_context(|| screen.clone())?.1)?;
+    terminal.wait("the result", |screen| screen.contains("restored 2"))?;
+    assert_eq!(kvctl(&cluster, "get --prefix a/")?, "a/1\nx\na/2\nx\n");
     Ok(())
 }
 

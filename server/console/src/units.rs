@@ -1,14 +1,10 @@
 //! Numbers, times and names as the pages show them.
 
-use std::time::{Duration, SystemTime};
-
 use kvd_inspect::text;
+pub(crate) use kvd_inspect::text::{date, span};
 
 /// The bytes of a key or a name that are shown.
 const SHOWN_BYTES: usize = 512;
-
-/// The last second of the year 9999. Later times cannot be formatted.
-const SECONDS_MAX: u64 = 253_402_300_799;
 
 /// A key on one line. Bytes that are not printable are escaped.
 pub(crate) fn key(key: &[u8]) -> String {
@@ -74,23 +70,7 @@ pub(crate) fn latency(micros: u64) -> String {
     }
 }
 
-/// A longer time, from milliseconds.
-pub(crate) fn span(millis: u64) -> String {
-    match millis.saturating_add(500) / 1000 {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
-        seconds => counted(seconds / 86_400, "day"),
-    }
-}
-
-/// A date and a time in UTC, from milliseconds since 1970.
-pub(crate) fn date(millis: u64) -> String {
-    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(SECONDS_MAX.min(millis / 1000));
-    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', "")
-}
-
-/// The same without the date.
+/// A time of day in UTC, from milliseconds since 1970.
 pub(crate) fn clock(millis: u64) -> String {
     date(millis).rsplit(' ').next().unwrap_or_default().to_owned()
 }

@@ -136,6 +136,27 @@ fn push_hex(text: &mut String, byte: u8) {
     write!(text, "\\x{byte:02x}").expect("writing to a string does not fail");
 }
 
+/// A longer time, from milliseconds.
+#[must_use]
+pub fn span(millis: u64) -> String {
+    match millis.saturating_add(500) / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// A date and a time in UTC, from milliseconds since 1970.
+#[must_use]
+pub fn date(millis: u64) -> String {
+    /// The last second of the year 9999. Later times cannot be formatted.
+    const SECONDS_MAX: u64 = 253_402_300_799;
+    let time =
+        std::time::UNIX_EPOCH + std::time::Duration::from_secs(SECONDS_MAX.min(millis / 1000));
+    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', "")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

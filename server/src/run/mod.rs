@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use futures_util::FutureExt as _;
 use kvd_config::{Config, ETCD_VERSION, Topology};
 use kvd_member::fatal::{FatalError, FatalSignal, Restart};
 use kvd_member::lifecycle::{self, Ids};
@@ -37,6 +38,7 @@ use self::adopt::Adopted;
 use self::ports::Ports;
 use self::world::{Shared, member_config, open_world};
 use crate::backups::Backups;
+use crate::incidents::Incidents;
 use crate::service::convert::maintenance::quota_bytes;
 
 /// Maximum time for a stop. Beyond it the process ends anyway, because a device may hang.
@@ -69,7 +71,7 @@ pub enum Ending {
 pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     let shutdown = Shutdown::new();
     let services = new_runtime()?;
-    let fatal = FatalSignal::new();
+    let (fatal, incidents) = (FatalSignal::new(), Arc::new(Incidents::default()));
     let ending = services.block_on(async {
         let memory = memory::limit(&config);
         tell_start(&config, memory.limit_bytes());
@@ -84,6 +86,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             traces: traces.clone(),
             clients: runtime::Handle::current(),
             memory,
+            incidents: Arc::clone(&incidents),
             fatal: fatal.clone(),
             shutdown: shutdown.clone(),
         };
@@ -102,7 +105,8 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         refuse_lone_data(&config, &node).await?;
         let metrics = Arc::new(metrics(&config, &node, &meters));
         let stop_listening = Shutdown::new();
-        let mut serving = ports.serve(&config, &node, &metrics, &shutdown, &stop_listening)?;
+        let mut serving =
+            ports.serve(&config, &node, &metrics, &incidents, &shutdown, &stop_listening)?;
         let backups = Backups::start(config.backup.as_ref(), &node, &meters.backups)?;
         // This thread serves clients. Consensus has its own thread, which was started before and keeps its priority.
         give_way(nice_of_clients(&config));
@@ -112,6 +116,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             () = told_to_stop.begun() => {}
             () = node.fence().rebuild_asked() => {}
             () = node.removed() => removed = true,
+            () = Arc::clone(&incidents).observe(Arc::clone(&node)) => {}
             () = recovery::requested(&node, &config.data_dir) => restart = Ending::Recover,
             reason = fatal.raised() => return ending_for(&reason, &config, &told_to_stop),
         }
@@ -137,9 +142,22 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             (false, false) => restart,
         })
     });
+    services.block_on(incidents.end(&why_it_ends(&ending, &fatal)));
     // Other threads serve clients until the process ends, so it must not wait for work on a device that hangs.
     services.shutdown_background();
     ending
+}
+
+/// The reason for the record of incidents.
+fn why_it_ends(ending: &anyhow::Result<Ending>, fatal: &FatalSignal) -> String {
+    match (ending, fatal.raised().now_or_never()) {
+        (Err(error), _) => format!("it failed: {error:#}"),
+        (Ok(Ending::Stopped), _) => "it was told to stop".to_owned(),
+        (Ok(Ending::Removed), _) => "it was removed".to_owned(),
+        (Ok(Ending::Recover), _) => "`kvctl cluster recover` restarted it".to_owned(),
+        (Ok(Ending::Rebuild), Some(reason)) => format!("it restarted for a repair: {reason}"),
+        (Ok(Ending::Rebuild), None) => "it restarted to fetch the state of the others".to_owned(),
+    }
 }
 
 /// A runtime with one thread. A thread for blocking work outlasts the intervals at which free space and certificates are

@@ -22,6 +22,8 @@ use tokio::task::JoinSet;
 
 use super::{nice_of_clients, random_number};
 use crate::credentials::Credentials;
+use crate::incidents::Incidents;
+use crate::service::Records;
 use crate::times::Times;
 use crate::{http, service};
 
@@ -110,10 +112,11 @@ impl Ports {
         config: &Config,
         node: &Arc<Node>,
         metrics: &Arc<Metrics>,
+        incidents: &Arc<Incidents>,
         shutdown: &Shutdown,
         stop: &Shutdown,
     ) -> anyhow::Result<JoinSet<()>> {
-        let routers = Routers::new(config, node, metrics, shutdown)?;
+        let routers = Routers::new(config, node, metrics, incidents, shutdown)?;
         let shown = http::metrics_router(Arc::clone(node), Arc::clone(metrics));
         let kept = &config.connections;
         let dismissing = Arc::clone(node);
@@ -169,6 +172,7 @@ impl Routers {
         config: &Config,
         node: &Arc<Node>,
         metrics: &Arc<Metrics>,
+        incidents: &Arc<Incidents>,
         shutdown: &Shutdown,
     ) -> anyhow::Result<Self> {
         let seed = random_number()?;
@@ -176,11 +180,12 @@ impl Routers {
         let has_plain_ports = !config.listen_client_http_urls.is_empty();
         let mut plain = Router::new();
         let credentials = Arc::new(Credentials::new(Arc::clone(node), &config.auth)?);
+        let times = Times::start(&config.data_dir, node, shutdown);
         let calls = service::services(
             Arc::clone(node),
             Arc::clone(metrics),
             credentials,
-            Times::start(&config.data_dir, node, shutdown),
+            Records { times, incidents: Arc::clone(incidents) },
             shutdown.clone(),
             seed,
             |grpc| {

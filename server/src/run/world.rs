@@ -32,6 +32,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::random_number;
+use crate::incidents::Incidents;
 
 /// Interval between attempts to lock a data directory that another process holds.
 const LOCK_POLL: Duration = Duration::from_millis(100);
@@ -50,6 +51,7 @@ pub(super) struct Shared {
     /// The runtime that serves clients.
     pub(super) clients: Handle,
     pub(super) memory: Memory,
+    pub(super) incidents: Arc<Incidents>,
     pub(super) fatal: FatalSignal,
     pub(super) shutdown: Shutdown,
 }
@@ -63,7 +65,7 @@ pub(super) async fn open_world(
 ) -> anyhow::Result<(Identified, World, LiveState, Vec<Port>)> {
     // A port in use is reported before anything is changed.
     drop(bind_peers().await?);
-    let Shared { meters, traces, clients, memory, fatal, shutdown } = shared;
+    let Shared { meters, traces, clients, memory, incidents, fatal, shutdown } = shared;
     if let Some(earlier) = data_of_earlier_image(config) {
         let earlier = earlier.display();
         bail!(
@@ -116,6 +118,7 @@ pub(super) async fn open_world(
     let opened =
         tokio::task::spawn_blocking(move || SledStores::open(data_dir, watch, &limit, &counted));
     let (stores, live) = opened.await??;
+    incidents.open(&config.data_dir, identified.ids.member_id, live.broken.as_deref());
     // Not earlier, or the reserve file could take the room that opening needs.
     let levels = watch_space(folders, Arc::clone(&volume), free_bytes, shutdown.clone());
     let world = World {

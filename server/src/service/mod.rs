@@ -58,10 +58,20 @@ use crate::grpc::call::Call;
 use crate::grpc::interceptor::Interceptor;
 use crate::grpc::methods;
 use crate::grpc::one_request::OneRequest;
+use crate::incidents::Incidents;
 use crate::times::Times;
 
 /// Changes the seed for locks and elections, so that they draw other lease ids than the Lease service.
 const RECIPES: u64 = 1 << 63;
+
+/// The notes that a member keeps for people, outside its state.
+#[derive(Debug, Default)]
+pub struct Records {
+    /// When each revision was the newest.
+    pub times: Arc<Times>,
+    /// Outages, repairs and restarts.
+    pub incidents: Arc<Incidents>,
+}
 
 /// The services of the client port. Requests that are not gRPC go to the router that `plain` returns;
 /// `plain` gets the services, so that it can call them. If a client names no lease id, one is drawn from `seed`.
@@ -69,7 +79,7 @@ pub fn services(
     node: Arc<Node>,
     metrics: Arc<Metrics>,
     credentials: Arc<Credentials>,
-    times: Arc<Times>,
+    Records { times, incidents }: Records,
     shutdown: Shutdown,
     seed: u64,
     plain: impl FnOnce(Router) -> Router,
@@ -78,7 +88,7 @@ pub fn services(
     let shared = || Arc::clone(&node);
     let recipes = Recipes::new(shared(), seed ^ RECIPES, shutdown.clone());
     let api = Arc::new(Api {
-        insight: InsightService::new(shared(), Arc::clone(&metrics), Arc::clone(&times)),
+        insight: InsightService::new(shared(), Arc::clone(&metrics), Arc::clone(&times), incidents),
         interceptor: Interceptor::new(shared(), metrics, Arc::clone(&credentials)),
         kv: KvService::new(shared()),
         watch: WatchService::new(shared(), Arc::clone(&credentials), shutdown.clone()),

@@ -8,6 +8,7 @@
 //!   CURRENT      text: which state-<n> is live
 //!   FOUNDING, …  rarely there: the [`Markers`], which tell the next start what has happened
 //!   TIMES        the program's notes on when which revision was the newest
+//!   INCIDENTS    the program's notes on outages, repairs and restarts
 //!   snap/        no data: start scripts look for it, and it keeps etcd out
 //!   wal/         the log
 //!   state-<n>/   a checkpoint store

@@ -1,19 +1,20 @@
 //! Asks the members what the findings about them need, and compares their clocks.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use kvd_client::Client;
+use kvd_client::proto::insight::SurveyRequest;
 use kvd_client::proto::quota::QuotaListRequest;
-use kvd_inspect::doctor;
+use kvd_inspect::doctor::{self, Told};
 use kvd_inspect::survey::{Row, View, name};
 
 use super::{Finding, advice, clusters};
-use crate::connect::diagnosis;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::inspect::clock::Clock;
-use crate::survey::Reader;
+use crate::inspect::insight;
+use crate::survey::{Reader, refused_certificates};
 use crate::system::now;
 
 /// Difference between clocks that does no harm yet; as in etcd.
@@ -21,25 +22,32 @@ const CLOCK_SECONDS_MAX: f64 = 1.0;
 /// How long a member may take to tell its time or its cluster.
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// The age up to which an incident is reported.
+const RECENT: Duration = Duration::from_secs(86_400);
+
 /// Asks all members.
 pub(super) async fn examine(global: &Global) -> Result<Vec<Finding>, Failure> {
     let view = View::new(None, &Reader::new(global)?.read().await);
     let client = global.client()?.with_timeout(global.options.request_timeout.min(PATIENCE));
     let endpoints = view.rows.iter().map(|row| &row.endpoint).chain(&global.options.endpoints);
     let clusters = clusters::examine(&client, endpoints.map(String::as_str).collect());
-    let (clusters, quotas, times, refused) =
-        tokio::join!(clusters, quotas(&client), times(&client, &view), refused(global, &view));
+    let (clusters, quotas, times, refused) = tokio::join!(
+        clusters,
+        quotas(&client),
+        times(&client, &view),
+        refused_certificates(global, &view)
+    );
     Ok([clusters, doctor::findings(&view, &refused), quotas, clocks(&times)].concat())
 }
 
-/// The endpoints of the members that do not answer because a certificate is refused.
-async fn refused<'a>(global: &Global, view: &'a View) -> Vec<&'a str> {
-    let examine = async |row: &'a Row| {
-        let is_refused = diagnosis::refuses_certificate(&row.endpoint, &global.encryption).await;
-        is_refused.then_some(row.endpoint.as_str())
-    };
-    let silent = view.rows.iter().filter(|row| row.state.is_err());
-    join_all(silent.map(examine)).await.into_iter().flatten().collect()
+/// The incidents of the last day, the newest first. Only kvd records them, and with users on, the call needs a login.
+pub(super) async fn incidents(global: &Global) -> Result<Vec<Told>, Failure> {
+    let client =
+        insight::client(global)?.with_timeout(global.options.request_timeout.min(2 * PATIENCE));
+    let survey = client.survey(SurveyRequest {}).await.unwrap_or_default();
+    let now = now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let is_recent = |it: &Told| Duration::from_millis(it.ended_ms).saturating_add(RECENT) > now;
+    Ok(doctor::incidents(&survey).into_iter().filter(is_recent).collect())
 }
 
 /// Only root may list quotas, and only kvd has them; in other cases there is no finding.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvd_inspect::doctor::{self, Finding};
+use kvd_inspect::doctor::{self, Finding, Told};
 use kvd_inspect::survey::{Row, State, View, name};
 use kvd_proto::insight::{AboutReply, SurveyReply, SurveyRequest};
 use kvd_proto::quota::quotas_client::QuotasClient;
@@ -20,6 +20,8 @@ use crate::units::{self, counted, whole};
 const QUOTAS_TIME: Duration = Duration::from_millis(200);
 /// The leaders that are listed.
 const LEADERS_SHOWN: usize = 8;
+/// The incidents that are listed.
+const INCIDENTS_SHOWN: usize = 30;
 /// The width of the bar of leaders, as in the template.
 const BAR_WIDTH: u64 = 1000;
 
@@ -59,6 +61,7 @@ impl Screen for Cluster {
             "facts": facts(&view, about.now_ms),
             "members": view.rows.iter().map(|row| member(&view, row, is_cut_off)).collect::<Vec<_>>(),
             "leaders": self.leaders(&view, about),
+            "incidents": doctor::incidents(&self.survey).iter().take(INCIDENTS_SHOWN).map(incident).collect::<Vec<_>>(),
             "findings": findings.iter().map(finding).collect::<Vec<_>>(),
         })
     }
@@ -168,6 +171,11 @@ fn member(view: &View, row: &Row, is_cut_off: bool) -> Value {
         "round_trip": round_trip.map(|(_, seconds)| latency(*seconds)),
         "size": state.map(|state| kvd_inspect::text::size(state.db_bytes)),
     })
+}
+
+fn incident(told: &Told) -> Value {
+    let Told { is_ongoing, is_outage, what, .. } = told;
+    json!({ "time": units::date(told.begun_ms), "what": what, "is_outage": is_outage, "is_ongoing": is_ongoing })
 }
 
 /// The remedy is split at its backticks, so every second part is a command.

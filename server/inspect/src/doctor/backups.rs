@@ -25,9 +25,10 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
     };
     let Some(Some(backups)) = backups(leader) else { return findings };
     let log = format!("search the log of {} for \"backup failed\"", name(leader));
+    let meanwhile = "until that is mended, save snapshots with `kvctl snapshot save backup.db`";
     findings.extend(backups.failing.iter().map(|step| match *step {
         "cleanup" => advice("outdated backups cannot be deleted".to_owned(), &log),
-        step => problem(format!("the {step} of the backup fails"), &log),
+        step => problem(format!("the {step} of the backup fails"), format!("{log}; {meanwhile}")),
     }));
     if backups.behind_seconds > BEHIND_SECONDS_MAX {
         findings.push(problem(
@@ -35,7 +36,7 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
                 "the backup lacks the writes of at least the last {:.0} s",
                 backups.behind_seconds
             ),
-            format!("{log}; if nothing failed, a snapshot is still being uploaded"),
+            format!("{log}; {meanwhile}. If nothing failed, a snapshot is still being uploaded"),
         ));
     }
     if backups.gaps > 0.0 {

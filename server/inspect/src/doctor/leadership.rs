@@ -75,6 +75,6 @@ pub(super) fn explains(view: &View, row: &Row) -> bool {
 }
 
 /// The meaning of a reason, and its remedy; `None` if it is no fault.
-fn explain(reason: &str) -> Option<(&'static str, &'static str)> {
+pub(super) fn explain(reason: &str) -> Option<(&'static str, &'static str)> {
     CAUSES.iter().find(|cause| cause.0 == reason).map(|(_, meaning, remedy)| (*meaning, *remedy))
 }

@@ -19,10 +19,12 @@ const SYNC_SECONDS_MAX: f64 = 0.010;
 const CERTIFICATE_SECONDS_MIN: f64 = 14.0 * DAY_SECONDS;
 const DAY_SECONDS: f64 = 86_400.0;
 
-/// All findings, the most urgent first. `refused` has the endpoints of the members that do not answer because a
-/// certificate is refused.
+/// The remedy for a member's certificate. The names of the files are those of the manual.
+pub const ROTATION: &str = "if kvctl made the certificates, run `kvctl tls rotate --output=files cluster.yaml` where it did, and copy the new files to the members; otherwise renew them with their own tool. Members take new files without a restart";
+
+/// All findings, the most urgent first. `refused` has the endpoints at which a certificate is refused, each with its remedy.
 #[must_use]
-pub fn findings(view: &View, refused: &[&str]) -> Vec<Finding> {
+pub fn findings(view: &View, refused: &[(&str, &str)]) -> Vec<Finding> {
     let mut findings = diagnosis(view);
     let unexplained = || view.rows.iter().filter(|row| !super::leadership::explains(view, row));
     findings.extend(unexplained().filter_map(|row| silent(view, row, refused)));
@@ -62,14 +64,16 @@ fn distant(view: &View) -> impl Iterator<Item = Finding> {
 }
 
 /// Kubernetes compacts by itself, and a compaction of its newest history makes all its clients list everything again.
-fn more_room(view: &View) -> String {
+fn less_data(view: &View) -> String {
     let compaction = match view.is_compacted_by_kubernetes {
         true => String::new(),
         false => format!(" and discard all history with `kvctl compaction {}`", view.revision),
     };
-    format!(
-        "delete keys{compaction}, then run `kvctl defrag --cluster`; or start members with a larger --quota-backend-bytes"
-    )
+    format!("delete keys{compaction}, then run `kvctl defrag --cluster`")
+}
+
+fn more_room(view: &View) -> String {
+    less_data(view) + "; or start members with a larger --quota-backend-bytes"
 }
 
 fn alarms(view: &View) -> impl Iterator<Item = Finding> {
@@ -78,7 +82,7 @@ fn alarms(view: &View) -> impl Iterator<Item = Finding> {
         let member = member.map_or_else(|| format!("{:x}", alarm.member), name);
         let remedy = match alarm.name.as_str() {
             "NOSPACE" => &format!("{}; then run `kvctl alarm disarm`", more_room(view)),
-            "CORRUPT" => "run `kvctl endpoint hashkv --cluster` to find the member that differs, and replace it",
+            "CORRUPT" => "run `kvctl endpoint hashkv --cluster` to find the members that differ, and see \"Alarm CORRUPT\" in recover.md",
             _ => "run `kvctl alarm list`",
         };
         problem(format!("alarm {} on {member}", text::key(alarm.name.as_bytes())), remedy)
@@ -237,7 +241,7 @@ fn of_member(view: &View, row: &Row, state: &State) -> Vec<Finding> {
     if state.disk_is_nearly_full {
         findings.push(problem(
             format!("the disk of {name} is nearly full"),
-            "free space on it or enlarge it: without space, a member takes no writes",
+            format!("free space on it or enlarge it, because a member without space takes no writes. If kvd's data fills it, {}", less_data(view)),
         ));
     }
     if let Some(seconds) = state.sync_seconds.filter(|seconds| *seconds > SYNC_SECONDS_MAX) {
@@ -255,7 +259,7 @@ fn of_member(view: &View, row: &Row, state: &State) -> Vec<Finding> {
                 days if days < 0.0 => format!("a certificate of {name} has expired"),
                 days => format!("a certificate of {name} expires in {days:.0} days"),
             },
-            "replace it with `kvctl tls rotate`, or with the tool that made it; members take new files without a restart",
+            ROTATION,
         ));
     }
     findings
@@ -394,7 +398,7 @@ mod tests {
         let row = row(1, Err("the text may say certificate".to_owned()));
         let remedy = |refused| silent(&healthy(), &row, refused).unwrap().remedy;
         assert!(remedy(&[]).starts_with("it is unreachable"));
-        assert!(remedy(&[&row.endpoint]).contains("kvctl tls rotate"));
+        assert!(remedy(&[(&row.endpoint, ROTATION)]).contains("kvctl tls rotate"));
     }
 
     #[test]
@@ -408,7 +412,7 @@ mod tests {
         assert!(
             dead.remedy.starts_with("it is dead") && unreachable.remedy.contains("unreachable")
         );
-        assert!(![dead, unreachable].iter().any(|it| it.remedy.contains("replace")));
+        assert!(![dead, unreachable].iter().any(|it| it.remedy.contains("kvctl member")));
         assert_eq!(alive.what, "m3 is alive, but has no quorum");
     }
 

@@ -2,12 +2,14 @@
 
 mod backups;
 mod damage;
+mod incidents;
 mod leadership;
 mod members;
 mod outage;
 mod quotas;
 
-pub use self::members::findings;
+pub use self::incidents::{Told, incidents};
+pub use self::members::{ROTATION, findings};
 pub use self::outage::{answering, best_survivor, lost_quorum, refusal};
 pub use self::quotas::quotas;
 

@@ -85,28 +85,30 @@ pub(super) fn diagnosis(view: &View) -> Vec<Finding> {
     std::iter::once(lost).chain(waiting).collect()
 }
 
-/// `refused` has the endpoints at which a certificate is refused.
-pub(super) fn silent(view: &View, row: &Row, refused: &[&str]) -> Option<Finding> {
+/// The finding about a member that gives no status.
+pub(super) fn silent(view: &View, row: &Row, refused: &[(&str, &str)]) -> Option<Finding> {
     let reason = text::key(row.state.as_ref().err()?.as_bytes());
     let id = format!("{:x}", row.id);
     let is_reached = answering(view).any(|(_, state)| state.leadership.reached.contains(&id));
     let is_dead = reason.to_lowercase().contains("connection refused");
-    let step = match refused.contains(&row.endpoint.as_str()) {
-        true => "`kvctl tls inspect` with its address shows its certificate; `kvctl tls rotate --only` with its name makes a new one".to_owned(),
-        false if ["user name is empty", "permission denied"].iter().any(|it| reason.ends_with(it)) => "authentication is on: add --user".to_owned(),
-        false if row.id != 0 && row.name.is_empty() => {
+    let step = match refused.iter().find(|(endpoint, _)| *endpoint == row.endpoint) {
+        Some((_, remedy)) => (*remedy).to_owned(),
+        None if ["user name is empty", "permission denied"].iter().any(|it| reason.ends_with(it)) => "authentication is on: add --user".to_owned(),
+        None if row.id != 0 && row.name.is_empty() => {
             format!("start it, or take its addition back with `kvctl member remove {id}`")
         }
-        false if is_reached => {
+        None if is_reached => {
             "unless it has just died, it runs, because other members reach it: check its client URL, and the network from this host; its /readyz says if it waits".to_owned()
         }
-        false => {
+        None => {
             let step = match is_dead {
                 true => "it is dead, because its host refuses connections: start it, and read its log if it ends again",
                 false => "it is unreachable: check its host and the network; if it runs, its log and /readyz say why it waits",
             };
             // A replacement needs a quorum.
-            let replace = view.leader.map(|_| "; if its host is lost, run `kvctl member replace` on a new one");
+            let replace = view.leader.filter(|_| row.id != 0).map(|_| {
+                format!(". If its data is lost for good, run `kvctl member remove {id}`, and add a member: see \"Adding a member\" in members.md")
+            });
             format!("{step}{}", replace.unwrap_or_default())
         }
     };

@@ -164,6 +164,13 @@ impl Node {
         self.cluster.peers.reachable()
     }
 
+    /// The members that vote, as this one has applied them.
+    pub fn voters(&self) -> Vec<MemberId> {
+        let view = self.cluster.view();
+        let membership = &view.membership().1;
+        membership.nodes.keys().copied().filter(|id| membership.is_voter(*id)).collect()
+    }
+
     /// Whether the store has the key through which API servers agree on each compaction.
     pub fn is_compacted_by_kubernetes(&self) -> bool {
         let key = KeyRange::Key(bytes::Bytes::from_static(b"compact_rev_key"));

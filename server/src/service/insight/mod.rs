@@ -27,6 +27,7 @@ use self::own::Own;
 use super::convert::cluster::members;
 use super::entrance::Entrance;
 use crate::grpc::one_request::OneRequest;
+use crate::incidents::{self, Incidents};
 use crate::times::Times;
 
 /// The default and the most seconds of a Load request.
@@ -51,8 +52,13 @@ pub(super) struct InsightService {
 
 impl InsightService {
     /// Serves Insight from this node, and from now on answers the other members' inquiries.
-    pub(super) fn new(node: Arc<Node>, metrics: Arc<Metrics>, times: Arc<Times>) -> Self {
-        let own = Arc::new(Own::new(Arc::clone(&node), metrics));
+    pub(super) fn new(
+        node: Arc<Node>,
+        metrics: Arc<Metrics>,
+        times: Arc<Times>,
+        incidents: Arc<Incidents>,
+    ) -> Self {
+        let own = Arc::new(Own::new(Arc::clone(&node), metrics, incidents));
         node.inquiries().answer_with(Arc::<Own>::downgrade(&own));
         Self {
             browser: Browser::new(Arc::clone(&node), times),
@@ -131,10 +137,13 @@ impl InsightService {
             let (member, reply) = (Some(member), reply.unwrap_or_default());
             let survey =
                 pb::MemberSurvey { member, error, status: reply.status, metrics: reply.metrics };
-            (survey, (wall_clock_ms(), reply.leaders))
+            let (arrived_ms, incidents) = (wall_clock_ms(), reply.incidents.unwrap_or_default());
+            (survey, (arrived_ms, reply.leaders), (arrived_ms, incidents))
         });
-        let (members, memories): (_, Vec<_>) = join_all(surveyed).await.into_iter().unzip();
-        pb::SurveyReply { members, leaderships: leaders::merge(&memories) }
+        let (members, leaders, records): (_, Vec<_>, Vec<_>) =
+            join_all(surveyed).await.into_iter().collect();
+        let (leaderships, incidents) = (leaders::merge(&leaders), incidents::merge(records));
+        pb::SurveyReply { members, leaderships, incidents }
     }
 }
 

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::load::{HEAT_OF_HOUR, HEAT_OF_PRESENT};
+use crate::incidents::Incidents;
 use crate::service::convert::maintenance::status_response;
 use crate::service::figures;
 
@@ -61,6 +62,7 @@ const SURVEYED: [&str; 28] = [
 pub(super) struct Own {
     node: Arc<Node>,
     metrics: Arc<Metrics>,
+    incidents: Arc<Incidents>,
     /// The runtime of the client port.
     runtime: Handle,
     /// One answer of each kind is built at a time, so that callers cannot take more threads.
@@ -69,10 +71,10 @@ pub(super) struct Own {
 }
 
 impl Own {
-    pub(super) fn new(node: Arc<Node>, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(node: Arc<Node>, metrics: Arc<Metrics>, incidents: Arc<Incidents>) -> Self {
         let turn = || Arc::new(Semaphore::new(1));
         let runtime = Handle::current();
-        Self { node, metrics, runtime, accounts_turn: turn(), survey_turn: turn() }
+        Self { node, metrics, incidents, runtime, accounts_turn: turn(), survey_turn: turn() }
     }
 
     /// Runs work that takes milliseconds. It keeps its turn even if its caller leaves.
@@ -105,6 +107,7 @@ impl Respondent for Own {
             let measured = Arc::clone(&node);
             let status = self.runtime.spawn(async move { measured.measured_status().await });
             let status = status.await.map_err(stopping)?;
+            let incidents = self.incidents.message();
             let survey = move || {
                 let text = figures::text(&node, &metrics, &status).unwrap_or_default();
                 let is_surveyed = |line: &&str| SURVEYED.iter().any(|name| line.starts_with(name));
@@ -112,6 +115,7 @@ impl Respondent for Own {
                     status: Some(status_response(&status)),
                     metrics: text.split_inclusive('\n').filter(is_surveyed).collect(),
                     leaders: node.inquiries().leaders(),
+                    incidents,
                 }
             };
             self.aside(&self.survey_turn, survey).await

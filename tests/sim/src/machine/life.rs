@@ -138,7 +138,7 @@ impl Machine {
             Arc::clone(&node),
             metrics,
             credentials,
-            Arc::default(),
+            service::Records::default(),
             shutdown.clone(),
             seed,
             |grpc| grpc,
