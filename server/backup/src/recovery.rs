@@ -1,4 +1,11 @@
 //! Brings back the state of a moment from a backup, without a member: lists, replays and verifies.
+//!
+//! The plan goes from the listing to a history, and from there to a route. `replay` applies the route, and `restore`
+//! writes the member.
+//!
+//! - A replay compares its state with every recorded hash that it passes, and goes on to the end of its last part to
+//!   reach one. If a file is damaged, the plan makes a route without it.
+//! - An entry has two dates, between which it was committed. A restore to a time between two distant ones is refused.
 
 mod replay;
 

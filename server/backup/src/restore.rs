@@ -6,6 +6,9 @@
 //! The file is checked while its state is written beside the data directory, which is created completely and durably, or
 //! not at all. The restored state depends only on the file and the flags, so all members start with the same state at the same
 //! log entry, and elect a leader as after a normal restart.
+//!
+//! The file can come from kvd, from etcd, or from an etcd that continued with kvd's data. The new log is purged up to
+//! the state's entry and has no vote, so the first leader appends after that entry.
 
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;

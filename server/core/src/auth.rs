@@ -2,6 +2,19 @@
 //! own: a request becomes a list of [`Need`]s, and [`Auth::permits`] says yes or no.
 //!
 //! The rules and their order are etcd's.
+//!
+//! ```text
+//!   1 grpc/interceptor   the user, by token or certificate; the permission that every call of the method needs
+//!   2 request/read       reads: the permissions for all keys of the request, by the View that is then read
+//!   3 core/state         writes: the same when the entry is applied, so an earlier change in the log counts
+//! ```
+//!
+//! - Users and roles are part of the state, so checkpoints, snapshots and hashes contain them. A change copies only
+//!   what it changes, because the maps share their nodes.
+//! - The user of a token carries the revision of its password. The member compares it with the View by which it judges,
+//!   and the entry carries it too, because the proposing member may be behind.
+//! - The check of a lease's keys visits one key for each permitted range (`admission.rs`), however many keys the lease
+//!   has.
 
 mod change;
 mod derived;

@@ -10,6 +10,20 @@
 //!
 //! Entries add and remove dictionaries, so all members have the same ones. Only decompression is part of the state
 //! machine: which dictionary a proposer chooses, and what its version of zstd makes of it, changes no hash of a key.
+//!
+//! The member that serves a write compresses it (`request/compression.rs` in `kvd-member`). There,
+//! `tasks/dictionaries.rs` adds and removes dictionaries, and `tasks/scrub.rs` converts stored plain values.
+//!
+//! - A dictionary's id is the index of its entry. Snapshots between members and scheduled backups have the dictionaries
+//!   that later entries need. A snapshot for a client has none.
+//! - If an entry's dictionary was removed before it, all members refuse the entry, and its proposer sends the plain
+//!   value.
+//! - Hashes of keys, quotas and snapshot files are those of the plain bytes. A read verifies the record's hash.
+//! - A block with several records stays plain.
+//!
+//! One value of the same workload compresses a pod several times better than a dictionary that is trained on all
+//! workloads, or made of one pod of each (`kvbench objects` has such pods). A difference from the key's previous
+//! version would not help new pods, and an entry would depend on an earlier value.
 
 mod compressor;
 mod dictionary;

@@ -1,4 +1,8 @@
 //! Counts what a request costs while it runs, and stops it at a limit, before the work is done or the memory is taken.
+//!
+//! The work of an entry counts only live keys and the bytes of records, because these are equal on all members. A
+//! transaction carries its limit in the entry, unless it has only a few single keys. An entry without a limit, such as
+//! a delete or the end of a lease, may take any time, but takes little memory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

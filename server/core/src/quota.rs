@@ -14,6 +14,18 @@
 //! A version counts for each quota whose prefix begins its key, and for the quota of the user who wrote it. So usage
 //! depends only on the history, the compaction mark and the rows, not on how far physical compaction is. It is not
 //! stored: a state counts it when it is opened.
+//!
+//! A write passes these steps:
+//!
+//! ```text
+//!   1 view/foresee       if it would exceed bytes or keys in this View, it stays out of the log
+//!   2 quorum/rates       the leader (kvd-member): a token bucket for each quota with a rate
+//!   3 admission/quotas   every member: follows the operations without writing, and refuses all or none
+//!   4 state/quotas       adds what the revision wrote, and notes the bytes that it superseded
+//! ```
+//!
+//! The rows of `quota/writers.rs` name the user of a revision until none of its versions is left. Without quotas there
+//! are no such rows, and a write only tests that there are none.
 
 mod rate;
 mod tally;

@@ -23,6 +23,16 @@
 //! request.
 //!
 //! This module knows nothing of commands: the caller says what to remember.
+//!
+//! A request's id travels from the call's metadata (`grpc/request_id.rs` in the server) through the caller into the
+//! proposal. Opening a session stores nothing. Sessions and answers are rows, so checkpoints, snapshots and the state's
+//! hash include them; a request without an id touches none of them. `limits.rs` has their limits. If an answer is too
+//! large, or belongs to a transaction with a range of keys at a given revision, only its revision is kept, and the
+//! client is told so.
+//!
+//! A repeated request gets its answer even if an alarm, the quota or lost permissions refuse new writes, and then needs
+//! no entry (`view/foresee.rs`). Only a member whose own disk is full refuses without looking, which does not say
+//! whether the request was applied before.
 
 mod rows;
 

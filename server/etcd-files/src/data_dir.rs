@@ -1,4 +1,7 @@
 //! The data directory of a stopped etcd. After a crash, its log has writes that its database lacks.
+//!
+//! It is read like a snapshot file: `wal` turns those writes into commands and applies them to a state whose store is
+//! etcd's database (`overlay`). Only `storage_version` changes such a directory.
 
 mod member;
 mod notes;

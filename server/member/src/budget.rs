@@ -3,6 +3,22 @@
 //!
 //! Budgets are taken in the order of the fields of [`Budgets`], and no request waits twice for the same one while it
 //! holds a share of it. So those who wait cannot block each other for ever.
+//!
+//! ```text
+//!   1 grpc/request_message   `received` by the message's length; then `decoded` by its size and its operations
+//!   2 core/mvcc/range        selects keys by the index, which knows the size of each record; a Meter stops the read
+//!   3 request/read           `answers`: a small answer takes its share afterwards, a large one before it reads a value
+//! ```
+//!
+//! - The bytes of an answer carry their share until they are sent.
+//! - A waiting request holds at most one window of HTTP/2. The connection's window exceeds all of these together;
+//!   otherwise waiting requests would keep admitted ones from arriving. A slow message widens the windows of its
+//!   connection (`listen/http2.rs` in `kvd-net`).
+//! - A request that lacks a share ends the connections that keep shares and move almost no bytes. Without such a
+//!   request, a stalled client is left alone.
+//! - A range in key order keeps only its position in the index and about four chunks of 256 KiB, whatever its size.
+//!
+//! `request/write.rs` says where a budget can act on a write.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,5 +1,21 @@
 //! The free space of the whole cluster: every member reports its room, and admits a write that adds data only while a
 //! quorum has room for it. So the reserves of a quorum stay free for deletes, compactions and changes of members.
+//!
+//! ```text
+//!   1 storage/space    measures the volume; its plan derives all sizes and reserves
+//!   2 tasks/probes     each member reports its bytes for growth, and the entry at which it measured them
+//!   3 space/fit        the member that serves a write admits growth if a quorum has room for it and for all later
+//!                      entries; the write waits if a newer report or the freeing of space may bring room; a member
+//!                      that is behind the log counts only if a whole state fits too
+//!   4 peer_side        a member below its critical bytes accepts no entries
+//!   5 tasks/outgrown   if it then makes no progress, it replaces its state by a newer one that fits
+//! ```
+//!
+//! If a restore or another program has taken the reserve, `request/write.rs` refuses deletes whose tombstones do not
+//! fit.
+//!
+//! A full disk raises no alarm, and the cluster resumes by itself: an alarm outlives its reason, and one full follower
+//! must not stop the others. The NOSPACE alarm is only for the quota.
 
 mod fit;
 

@@ -2,6 +2,22 @@
 //!
 //! The members of the old cluster choose one log. Its member converts it to the new cluster's first state, and the
 //! others fetch that state when they start. So a cluster has one first state, and keeps etcd's ids.
+//!
+//! ```text
+//!   1 read    ids, last entry, members, and every set of voters that may be in force (etcd-files/data_dir/member)
+//!   2 stand   the voter with the newest log of a quorum converts it to the first state, beside etcd's files
+//!   3 back    a member with an older log moves etcd's files away, notes its vote, and only then reports it
+//!   4 found   with a quorum of backers, the candidate puts its state in the place of etcd's files, and starts
+//!   5 join    all others begin a log after the first state, and fetch a state like a member with a broken checkpoint
+//! ```
+//!
+//! `agreement.rs` decides, and shows that there is one winner; `election.rs` executes.
+//!
+//! - etcd cannot continue the log of a backer or of the winner, and these are a quorum. So etcd commits nothing after
+//!   the decision.
+//! - Running members report the decision to latecomers. A latecomer refuses it if its own log has committed entries
+//!   beyond the chosen one.
+//! - Directories from `etcdutl` have equal logs, and take part only together with those of the same snapshot.
 
 mod agreement;
 mod directory;

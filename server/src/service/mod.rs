@@ -1,5 +1,7 @@
 //! The gRPC services of the client port: etcd's, and kvd's own. Each one only converts the request, calls the node,
 //! and converts the answer.
+//!
+//! Requests that are not gRPC go to the routes of `http`.
 
 pub(crate) mod convert;
 

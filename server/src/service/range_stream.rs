@@ -5,6 +5,8 @@
 //!
 //! A sorted range cannot be continued from a key. So it is read once, as Range reads it and within the same limits, and
 //! only its answer is cut into pieces.
+//!
+//! Each piece of a range in key order is read anew, so the stream pins no View.
 
 use std::convert::Infallible;
 use std::pin::pin;

@@ -17,6 +17,26 @@
 //!
 //! FORMAT and CURRENT are replaced atomically and durably. A directory that has lost both copies of FORMAT, is newer or is
 //! not kvd's is refused with one clear line. The content of the log and of the states is not interpreted here.
+//!
+//! FORMAT has the oldest format that can hold the content (`kvd_core::codec::format`), so an older release can return
+//! for as long as possible. It is raised before the log writes a newer kind of entry, before a received or restored
+//! state stores a newer kind of row, and before the first shard.
+//!
+//! A start writes either copy of FORMAT again from the other. If CURRENT is lost, the newest state is set aside, and
+//! taken back unless another member has one.
+//!
+//! These exist only in some cases:
+//!
+//! ```text
+//! member/
+//!   state-<n>/SUSPECT      single records could not repair the state, so the next start verifies all values
+//!   state-<n>/SUPERSEDED   the disk has no room for a newer state beside this one, which the next start deletes
+//!   wal/broken-<index>/    the segments of the last log that was repaired
+//!   RECOVER-<id>-<index>   `kvctl cluster recover` asks that member to restart once with --force-new-cluster
+//! member.etcd/             etcd's files after a takeover
+//! adopting/                the new member, until it replaces etcd's files
+//! restoring/               a snapshot is being restored; no member starts here until that is complete
+//! ```
 
 mod aside;
 mod beside;

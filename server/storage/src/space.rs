@@ -1,5 +1,8 @@
 //! Measures a member's volumes for [the plan](Plan), and owns the ballast: a file that is deleted to make room for a
 //! start or a checkpoint, even if another program has filled the disk.
+//!
+//! The ballast is also released for a copy that frees space. It is allocated (`fallocate`), and written only where an
+//! allocation holds no space, because writing it would delay the log's syncs after each start.
 
 mod plan;
 

@@ -9,6 +9,13 @@
 //!
 //! A file never changes, and counts only once a row names it. So the inner store's commit decides alone what a power cut
 //! leaves. Opening reads no value: their checksums are verified by each read.
+//!
+//! sled reads values together with their keys, which slows starts and lists. So from format 4 on, each block with one
+//! large value lies in such a file. After an upgrade, the scrub first compresses what it can, and merges then move the
+//! other large blocks out of sled.
+//!
+//! A list reads neighbouring blocks with one call, and first announces its reads to the system. A start reads only
+//! outlines and indexes. If these are damaged, it derives them from the blocks, and the file is merged.
 
 mod catalog;
 mod file;

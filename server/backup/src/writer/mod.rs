@@ -2,6 +2,20 @@
 //!
 //! A leader finds its history, continues the journal where the last leader stopped, and writes a snapshot. The journal
 //! and the snapshots never wait for each other, and no write of a client waits for either.
+//!
+//! ```text
+//!   timeline    every member: when it applied each entry, and when a read barrier confirmed that it lacked none
+//!   tenure      a new leader lists the location, and finds its history (plan/owner) or begins one
+//!   journal     every 10 s: log entries -> a part that ends at a state with a known hash; the member's
+//!               request/journal holds all logs, and reads any of them
+//!   snapshots   beside it: snapshot -> read back -> `checked`; then deletes what plan/retention names
+//! ```
+//!
+//! - There is no manifest. A write with an unknown outcome, or two leaders at once, leave overlapping parts, which a
+//!   replay skips by index.
+//! - A history belongs to the cluster that has at least half of the data directories in its roster, and whose log
+//!   agrees with its newest parts. This needs nothing more in the replicated state.
+//! - Retention counts the history's uptime, which each leader continues by its monotonic clock.
 
 mod journal;
 mod snapshots;

@@ -1,4 +1,8 @@
 //! The values that entries have declared lost. They are replicated, so a member that still has such a value hides it.
+//!
+//! `DeclareLost` carries a *stub* for each record: its fields, length and hash, without the value. Stubs are rows of
+//! the state until a compaction removes them, and take their records' places in blocks. So the live hash stays as it
+//! was, and `HashKV` is equal on all members.
 
 use std::collections::BTreeMap;
 

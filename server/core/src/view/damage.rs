@@ -3,6 +3,9 @@
 //! Members pack their blocks differently, but their records are equal. The key index knows the key and the length of each
 //! record of a block, and the hash of each live key; the history knows the hash of each large value. A copy must have all
 //! of these.
+//!
+//! An overwritten small value has no hash of its own. Its copy is verified by the sender's checksum, and by its key,
+//! revision and length. A missing record that this member has compacted gets a stub without an entry.
 
 use bytes::Bytes;
 

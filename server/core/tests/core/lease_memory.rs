@@ -1,4 +1,4 @@
-//! Measures the memory that a lease takes, which ARCHITECTURE states.
+//! Measures the memory that a lease takes, which `docs/size.md` states.
 //!
 //! It runs in a process of its own, so that nothing else allocates memory meanwhile.
 

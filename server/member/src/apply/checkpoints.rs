@@ -1,4 +1,8 @@
 //! When the applier cuts a checkpoint, and how it slows down while the one in flight is not durable.
+//!
+//! The checkpointer pauses after each step, to leave device and processors to writes. But if the changes in no durable
+//! checkpoint reach 1.25 times the bytes of one checkpoint, it makes no more pauses. At twice these bytes, this
+//! member's clients get only a narrow window, and at six times, applying waits.
 
 use kvd_core::checkpoint::Meta;
 use kvd_core::mutants::{Mutant, active};

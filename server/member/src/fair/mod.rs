@@ -15,6 +15,23 @@
 //! Writes wait at the member of their client, where they can still be refused or cancelled. Each member has its own
 //! window. All see the latency of the same log, so together they keep its queue short. Their reports say only which member
 //! has a light client, and which has a backlog.
+//!
+//! These places order their requests by the fair queue:
+//!
+//! ```text
+//!   requests wait for       in                    cost
+//!   memory                  each pool of budget   their bytes
+//!   the log; a read index   a throttle each       bytes and keys; the same for each read
+//!   a thread that reads     threads/readers       the time that the read took
+//!   a scan of history       watch/lagging         the same for each turn
+//! ```
+//!
+//! Other places do not. Admitted proposals (`quorum/forward.rs`) and snapshots (`request/backup_queue.rs`) wait in the
+//! order of their arrival, and logins take turns by address (`credentials/queue.rs` in the server).
+//!
+//! If writes waited at the leader instead, the response for a light client would wait behind the others of its member.
+//! Short queues mean small batches, which cost throughput, so the window is tight only while any member has a light
+//! client. An overdue checkpoint narrows it too.
 
 mod flow;
 mod lightest;

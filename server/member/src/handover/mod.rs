@@ -5,6 +5,16 @@
 //!   tasks/steward   table + own health -> verdict       -> raft/handover -> record
 //!   stop, removal, an operator's request                -> the same
 //! ```
+//!
+//! A handover has these steps. A stop, a removal and an operator's request skip the second.
+//!
+//! ```text
+//!   1 verdict/choice    the leader: is it worse than a voter? -> successor and reason
+//!   2 tasks/steward     once the reason has lasted: writes an empty entry, asks for new reports, and chooses again
+//!   3 raft/handover     the successor and a quorum catch up; no more writes are admitted; those in flight end;
+//!                       openraft makes its offer
+//!   4 handover/record   every member logs and counts the reason, from the former leader's next report
+//! ```
 
 mod leaders;
 mod record;

@@ -2,6 +2,27 @@
 //!
 //! A member that does not lead forwards the request, and repeats it until it gets an answer or the request times
 //! out. This is harmless: renewing a lease twice has the same effect as renewing it once.
+//!
+//! Leases and their keys are replicated state. Each member counts by itself when they end (`apply/lease_clock.rs`);
+//! `kvd_core::lease::deadlines` has the rules, and shows that no lease ends early.
+//!
+//! ```text
+//!   renewal   to_leader   a follower asks the leader, for all waiting leases at once
+//!             the leader  an entry renewed the lease less than one election timeout ago
+//!                           -> a read round confirms leadership; only the leader's own deadline moves
+//!                         otherwise -> the next LeaseRenew entry (renewals)
+//!                           if that waits for the disks, or behind a long entry that spares the lease (unapplied)
+//!                           -> a quorum notes the time in its memory (unlogged)
+//!                         the lease is overdue -> waits until it has ended, then answers 0; it is never revived
+//!   end       expiry      the leader: a read round confirms leadership, then one LeaseExpire entry for each lease
+//!   note      remaining   the leader: LeaseRemaining entries, if a restart would be wrong by too much
+//! ```
+//!
+//! - Renewals are entries, because what only a leader knows is lost with it. Renewals in a quorum's memory make all
+//!   leases late under the next leader, so they serve only while entries cannot.
+//! - A lease whose renewal is in flight is not ended.
+//! - If a member sees no leader for more than two election timeouts, it extends every lease by that time, up to the
+//!   lease's full TTL, because clients could not renew.
 
 mod expiry;
 mod pace;

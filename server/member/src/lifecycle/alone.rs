@@ -4,6 +4,15 @@
 //! The member appends one entry to its log, as the leader of a new term would, that makes it the only member. Nothing
 //! is removed: every acknowledged write that is here stays, whether or not this member knew that it was committed. If
 //! the process is killed before the entry is durable, nothing has changed; after that, the member is alone.
+//!
+//! - The flag acts once: FORCED is written after the entry and before the member serves, and a start without the flag
+//!   removes it.
+//! - The flag is refused while a quorum runs. The refusal stands until an operator deletes `FORCE_REFUSED` or starts
+//!   without the flag, because a supervisor would repeat the start until the quorum pauses.
+//! - Once it has appended the entry, the member refuses all calls of the others, even before it applies the entry
+//!   (`PeerSide::refuse_former_members`): a former member with a higher term could overwrite it.
+//! - A removed member whose log is ahead of the entry in DROPPED ends with an error, and without etcd's words for a
+//!   removal.
 
 use futures_util::future::join_all;
 use kvd_core::command::Membership;

@@ -1,5 +1,27 @@
 //! Fills the holes of a damaged log from any member that has the entries. It needs no leader, because the log ends up
 //! with the entries and the vote that it had.
+//!
+//! This is protocol-aware recovery (Alagappan et al., FAST 2018).
+//!
+//! ```text
+//!   1 storage/log/remains   reads every whole frame; each entry links to the id of the one before it
+//!   2 lifecycle/holes       follows the links from the end; asks all members for the first id without an entry
+//!   3 storage/log/remains   writes one new segment, renames it, deletes the old ones; the process restarts
+//! ```
+//!
+//! The member forgets nothing, for these reasons:
+//!
+//! - **The end and the vote are known.** The last whole frame repeats both, and what follows it is unused or torn.
+//!   Otherwise the log is repaired (`plan/repair.rs`).
+//! - **An id names one entry, and all before it.** A leader writes one entry at an index, and a log takes it only after
+//!   its predecessor. So any log with that id has the right entry and the right link, even if it has truncated the
+//!   entry since.
+//! - **A truncation inside a hole is not missed.** The chain begins at the end, so it does not reach the entries that
+//!   were dropped.
+//! - **An entry that no member sends is purged only if a state has it**: the member's own, or, for a committed entry,
+//!   another member's, which it fetches before it takes part.
+//!
+//! A member that waits serves the entries that it can read, so members with different holes complete each other.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 

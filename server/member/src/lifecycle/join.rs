@@ -1,4 +1,7 @@
 //! How a new member learns its ids: from any member of the cluster that it is to join.
+//!
+//! It asks the members in its flags, finds itself by its peer URLs, and takes all ids from the response. A founder with
+//! a new token waits beside the members of another cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

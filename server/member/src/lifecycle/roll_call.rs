@@ -1,4 +1,7 @@
 //! Asks the other members what they know about this one, before it takes part.
+//!
+//! The member raises its vote to the greatest of theirs. AWAITED and REMOVED keep their responses, because they may be
+//! absent at the next start.
 
 use futures_util::future::join_all;
 use kvd_core::ids::{LogId, MemberId};

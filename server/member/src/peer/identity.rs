@@ -4,6 +4,10 @@
 //! if the caller's data directory is not the one with which its id was published. The last check works both ways: a
 //! caller says which data directory it expects, so that a member that lost its own neither votes nor acknowledges under
 //! its old id.
+//!
+//! If a founder starts with an empty disk, the others assume that it starts late, until they have learned the
+//! incarnation of its data directory. A quorum may found a cluster, and waiting for all members would exclude a late
+//! founder when it is needed most.
 
 use kvd_core::ids::{ClusterId, Incarnation, MemberId};
 use kvd_core::mutants::{Mutant, active};

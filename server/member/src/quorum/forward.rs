@@ -4,6 +4,10 @@
 //! member has one of three results for the proposals in it: each has its own outcome, no log has any of them, or their
 //! outcome is unknown. In the last case this member's own log may still show it ([`Receipt`]). A proposal is tried
 //! again only if it is never committed, or it could be applied twice.
+//!
+//! A forwarded write does not depend on the leader's response. The follower gives each proposal a ticket, and names the
+//! one leadership that may append it (`raft/tickets.rs`). If it applies an entry with its own ticket before the
+//! response has come, it builds a spare answer. `raft/receipts.rs` tells when a proposal can no longer appear.
 
 mod line;
 

@@ -1,5 +1,22 @@
 //! Changes of the cluster's membership, planned by the leader. Each change is one entry, and a new voter votes only
 //! once it has caught up: a voter that must agree before it has started would block the cluster for ever.
+//!
+//! ```text
+//!   1 service/cluster   a linearizable read, then an id from peer URLs and log index, so that no id is used twice
+//!   2 quorum/members    to the leader, forwarded like a write
+//!   3 core/members      the leader: a read barrier, then plan(members, membership, who answers) -> plan or refusal
+//!   4 raft/membership   one entry with the whole new membership, and ReserveSeat for a new voter; only if nothing
+//!                       has changed since 3
+//!   5 core/tables       members and removed ids follow the entry; the answer is the View that has it
+//!   6 tasks/duties      the leader: a new voter gets its vote once it lacks at most 1,000 entries
+//! ```
+//!
+//! - Clients see a new voter as a voter from the start. A member that was added as a learner stays one until a client
+//!   promotes it.
+//! - Only the leader knows how far each member is; `progress.rs` reports it (`proto/kvd/members.proto`).
+//!   `kvctl member join` and `replace` use only these calls.
+//! - When a member learns of its removal (`tasks/removal.rs`), its clients' requests end at once, and its process ends
+//!   with exit code 0.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

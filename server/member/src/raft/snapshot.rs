@@ -4,6 +4,18 @@
 //! **Incremental**: the receiver states its revision. Committed history up to there is the same on both members, so the
 //! sender sends only what follows. The receiver adds its own part, and both hashes of the result must equal the
 //! sender's; otherwise the receiver asks for the whole state.
+//!
+//! Members keep no snapshot files: a checkpoint is openraft's snapshot.
+//!
+//! ```text
+//!   1 snapshot/sender   table rows, then blocks, compressed ones as they are; at most 100 MiB per second
+//!   2 storage/receive   builds and verifies state-<n+1>
+//!   3 raft/snapshot     installs it in milliseconds: switches CURRENT, swaps the state in memory
+//! ```
+//!
+//! If the sender has compacted the history after the receiver's revision, it sends the whole state. The receiver of an
+//! increment still builds a whole new store, so there is one mechanism and one rule for crashes, and the network
+//! carries no more.
 
 mod increment;
 mod sender;

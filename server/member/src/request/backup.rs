@@ -5,6 +5,16 @@
 //!
 //! If the transfer is [aborted](super::backup_queue), or the state turns out to be wrong meanwhile, the stream ends with
 //! an error: without its last 32 bytes, the file cannot be used as a backup.
+//!
+//! ```text
+//!   save      request/backup_queue     two at a time; the others wait in an open stream
+//!             request/backup           pins a View, and reads it on the readers' threads
+//!             etcd-files/buckets       the state as etcd's database, and what only kvd knows in its own bucket
+//!             service/backup           messages of 32 KiB, then the SHA-256 of all
+//!   status    etcd-files/file          checks the SHA-256 and the content, and recomputes the state's hash
+//!   restore   backup/restore           checks all of that; writes state, log and FORMAT
+//!             core/snapshot/founding   same keys and leases; new members, no alarms, no secret for tokens
+//! ```
 
 use std::time::Duration;
 

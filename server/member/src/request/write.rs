@@ -1,5 +1,18 @@
 //! A write on its way to the log. The member admits it if the store may grow, keeps it out of the log if the state
 //! machine would refuse it, and has it wait for its turn, all within one deadline. Afterwards it builds a large answer.
+//!
+//! A write must have the same result on all members, so a member's budget can act only before the log, or on the
+//! answer:
+//!
+//! ```text
+//!   1 core/view/foresee   the state machine's checks on a View, and the cost; a refusal is checked again after a
+//!                         read barrier
+//!   2 fair/throttle       the write waits for its turn; an expensive one runs alone
+//!   3 core/state/keys     every member: compares within the entry's limit on work, or refuses
+//!                         the leader: builds a small answer within `committed`, or reports only the revisions
+//!                         with a request id: builds the answer only while it can still be remembered
+//!   4 core/view/answers   the client's member builds any other answer from history, and reads its keys as it sends them
+//! ```
 
 mod import;
 

@@ -1,4 +1,8 @@
 //! Has checkpoints made regularly, and follows them up: the applier frees its copies, and the log below is purged.
+//!
+//! The leader keeps log for a slow follower, or for one that receives a state, up to a third of the space that log and
+//! growth have together (`Room::log_bytes_max`). Beyond that, the follower gets a newer state. A member that is low on
+//! space keeps no log for others.
 
 use std::sync::Arc;
 

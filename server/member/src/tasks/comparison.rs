@@ -5,6 +5,31 @@
 //! wrong, hands leadership over, and asks to be restarted. At the restart it fetches the state of a member of the
 //! majority. Its log and its vote are right, and stay. The other members log which member is wrong. Without a majority
 //! no member is rebuilt, and the CORRUPT alarm stops all writes.
+//!
+//! Every member judges, because the leader's state can be the wrong one. This finds states that became different while
+//! entries were applied: by a bug, a processor or memory. Checksums, and the state's hash when a state is opened or
+//! received, find later damage.
+//!
+//! A sample (`apply/state_samples.rs`) has the state's hash, the history's hash, the revision and the compaction mark.
+//! Members ask each other once a second until the newest sample is agreed, and again after the return of a member and
+//! each change of the alarms. They judge index by index:
+//!
+//! ```text
+//!   all agree                          nothing
+//!   a majority of voters against one   that member is fenced: no answer, event or snapshot leaves it; it writes
+//!                                      DIVERGED; the others set kvd_state_hash_diverged{member} to 1
+//!   only a silent voter could decide   wait for it (10 s with the default flags), then as without a majority
+//!   no majority                        alarm CORRUPT for member 0
+//!   all but fenced members agree       that alarm is cleared
+//! ```
+//!
+//! - A member that starts answers writes and linearizable reads only once a quorum has one of its samples (`ready.rs`).
+//!   If it finds neither a common sample nor a difference within about an election timeout, it serves.
+//! - A fenced member answers `/livez` but not `/readyz`, because another restart would not help. After three rebuilds
+//!   without ten minutes of agreement in between, it stays fenced until an operator starts it.
+//! - Before a member installs a snapshot, it asks all others about the leader's state. It refuses a disputed state that
+//!   no majority has, because installing it could make it the majority's.
+//! - Between two comparisons a wrong state can go unnoticed, and a copy that is made meanwhile is wrong too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Logs what changes in the table of peers and in the leadership, each finding once.
+//!
+//! Four log lines have etcd's words (here, in `peer_side` and in `peer/line.rs`). Bitnami's scripts wait for one of
+//! them, and delete the data after the other three. So a stray peer alone must cause none of them.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,10 @@
 //! Exchanges reports with every other member at each tick, and fills the table of peers. The calls also show whether a
 //! member can be called, how far away it is, and whether it still counts this one among the members.
+//!
+//! Reports have a link of their own, because heartbeats connect only the leader with each follower. No other task asks
+//! a member whether it runs; only the hashes of states have their own exchange. The members of a cluster tick at the
+//! same time of day (`presence.rs`), because wake-ups are most of an idle member's cost. Once a member answers a report
+//! again, the leader ends its backoff for entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,6 +8,20 @@
 //! A pause of at least the same length follows each step, so that the log gets the disk and clients get the processor
 //! in between, unless space is short. The process may die at any moment: the last checkpoint is always complete. Every
 //! member does this on its own.
+//!
+//! Parts are copied, because writing the state anew would need a View for the whole time, which blocks compaction.
+//!
+//! - A file of values or a shard is chosen if a fifth of it is dead; 1/32 suffices if space is short, and otherwise any
+//!   dead byte if a client asks (`Defragment`). The head is copied if a quarter of it is garbage, or half without a
+//!   compaction.
+//! - A part is copied only if its live records fit. While space is short, they may take the critical bytes and the
+//!   ballast too. Otherwise `Defragment` reports the lack of space, and the part stays in use.
+//! - A part is deleted when no checkpoint names it and its last reader has ended. Files are deleted in steps of a few
+//!   megabytes, each durable, because a large `discard` blocks the device.
+//! - The thread has the lowest priority. Steps that need only a processor rest five times their length, because all
+//!   members compact at the same time.
+//! - `Defragment` first replaces each dictionary whose value was compacted away by the newest value that uses it, and
+//!   compresses the affected blocks anew (`reclaim/secrets.rs`).
 
 mod choice;
 mod secrets;

@@ -3,6 +3,21 @@
 //! ```text
 //!   the cache  ->  any other member  ->  this member's log  ->  an entry that declares it lost
 //! ```
+//!
+//! ```text
+//!   1 core/mvcc/history   a read fails with Damaged, notes the block, and has changed nothing; its caller waits
+//!   2 core/view/damage    the key index names the block's records: key, length, and the hash if it has one
+//!   3 tasks/repair        asks all members for these records, then searches its own log
+//!   4 apply               replaces the block, like a merge; a shard with damage is emptied
+//!     repair/verdict      without a copy: wait; propose DeclareLost; or write SUSPECT and restart, for a whole state
+//! ```
+//!
+//! - An entry first reads the values that it needs, so it can wait before it has changed anything. The member that
+//!   proposes it has read them too, because a waiting entry also holds up `DeclareLost`.
+//! - A member that waits for a state or for its log answers from the state that it has, because the others may need its
+//!   copy to send one.
+//! - The scrub also looks for deleted files. The log copies a segment from its open file; other parts are copied like
+//!   garbage.
 
 mod verdict;
 

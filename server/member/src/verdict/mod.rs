@@ -3,6 +3,30 @@
 //! A fault first makes the member unready, so that balancers send new clients elsewhere. It refuses requests only if the
 //! fault outlasts a hiccup, and the other voters are a quorum that is clearly better off. If all disks stall together,
 //! a client gains nothing by leaving, and loses a request that would have succeeded a moment later.
+//!
+//! ```text
+//!   1 tasks/probes    each member exchanges a report with each other one, at each tick and at once after a connection
+//!                     has closed: disk, fence, release, standing, leader, members that it cannot call
+//!   2 peer/table      the last report of each member, its round trip, and why calls to it fail
+//!   3 timing          every limit, from the timeout flags and these round trips; presence leaves out own pauses
+//!   4 raft/lead       is the leader known, lost (silent), or gone (its host refuses connections)?
+//!     health/disk     the log's writer and the applier note when each wait begins
+//!   5 verdict         serve, be unready, or refuse; hand over; stand for election
+//!   6 tasks/steward   acts; tasks/news logs what has changed
+//! ```
+//!
+//! **Elections.** Without a leader, the voters that hear a quorum stand in turn, a quarter heartbeat and two round
+//! trips apart. A member that is worse than another voter stands last. A voter that knows a leader supports no other
+//! candidate (`raft/election.rs`), so a member that is mistaken does no harm.
+//!
+//! **A sick member** cannot do its job, although the others can. `request/door.rs` refuses new calls and dismisses
+//! connections; the server's `grpc/interceptor.rs` ends the calls that wait, and services end their streams.
+//!
+//! - Only the door's refusal has the text after which clients repeat a write, because a call such as Lock makes several
+//!   writes.
+//! - A stalled follower refuses entries, because the leader's repetitions would pile up in its memory.
+//! - No thread of a runtime touches the disk. Log lines go through a queue, and the status waits only briefly for the
+//!   size of the state.
 
 pub(crate) mod choice;
 pub(crate) mod reason;

@@ -10,6 +10,12 @@
 //!
 //! The hub gets every revision once, in order. It alone decides what a watcher is sent. Events, answers and progress of
 //! a stream go through one queue.
+//!
+//! - The hub hands out many waiting revisions before the streams run, and a stream joins the small ones of a watch. So
+//!   a backlog costs few responses and writes, and a lone event waits for nothing.
+//! - `prev_kv` is read once per event, from the View before the event, so compaction cannot remove it in between.
+//! - Events that arrive during a scan are delivered from memory, so a watcher catches up even under constant writes.
+//! - If the budget for large events is used up (`batch.rs`), watchers lag.
 
 mod batch;
 mod catch_up;

@@ -1,4 +1,7 @@
 //! Watches need the right to read their keys: when they are created, and as long as they run.
+//!
+//! Before a member sends events, it ends the watches whose users have lost that permission. So no user gets a change
+//! from after the loss. `--end-watches=false` turns this off.
 
 use std::sync::Arc;
 

@@ -2,6 +2,9 @@
 //!
 //! Members verify each other's certificates against their peer URLs when they connect. So a certificate that is valid
 //! for no member's host belongs to no member.
+//!
+//! Such a certificate is refused for each request, after the handshake, because a removed member learns of its removal
+//! only from a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,7 @@
 //! The one rule for deleting a state: only if it is superseded, or was never whole. Does no I/O.
+//!
+//! Until the member runs, only unfinished states and those known to be wrong or superseded may be deleted. So a start
+//! that fails destroys no state.
 
 /// A directory of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

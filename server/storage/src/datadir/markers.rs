@@ -1,5 +1,7 @@
 //! The marker files: the notes that one run of a member leaves for its next start. They are read together, as
 //! [`Markers`], and written one at a time, as a [`Marker`]. `kvd-member` decides what a combination means.
+//!
+//! If the text of a marker is damaged, `NAME.copy` is read instead.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -15,6 +15,8 @@
 //! cache, perhaps even marked clean after a failed sync. So all files and the folder are synced before they are read.
 //! Then the last frame, the only one that can be affected, is rewritten in place with the same bytes and synced. Only
 //! then does the log report its contents.
+//!
+//! That frame is not copied to the new segment, because replaying any record twice would then have to be harmless.
 
 pub(super) mod tear;
 

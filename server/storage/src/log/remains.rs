@@ -8,6 +8,9 @@
 //! Each frame names the entry before it, so the entries form a chain from the end of the log backwards. The chain stops
 //! at an id whose entry is missing. Any log that has this id has the same entry, and knows the next id. Entries that a
 //! damaged frame had truncated are not on the chain.
+//!
+//! A member with such a log fills its holes from other members; `lifecycle/holes.rs` in `kvd-member` says why that is
+//! safe.
 
 mod rewrite;
 mod scan;

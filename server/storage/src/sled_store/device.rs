@@ -3,6 +3,8 @@
 //!
 //! The witness (`COMMITTED`) is written after a meta is durable and before the commit returns. Without it, if a flipped
 //! bit destroyed the newest meta, the previous checkpoint would silently come back.
+//!
+//! Space is allocated before sled writes, because sled cannot go on after a failed write.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -7,6 +7,9 @@
 //! only a suspicion, because a machine with too little memory also ends them. So if no other member has a state, such a
 //! directory is tried again. An error of the device or the system does not count as damage: the directory is left as it
 //! is.
+//!
+//! An operator may also have killed slow starts, or all members may lack memory. So such a store is replaced only once
+//! another member's state has arrived.
 
 use std::cell::Cell;
 use std::fs::{self, File};

@@ -5,7 +5,7 @@
 //! precedence over the C library's, so every binary that calls [`link`] gets real syncs. The caller must check with
 //! [`intercepted`] that this works: a store must refuse to run without it.
 //!
-//! This is the only crate of the workspace with `unsafe`. It does not depend on sled or kvd.
+//! Only this crate and `kvd-allocator` have `unsafe` code. It does not depend on sled or kvd.
 
 use std::ffi::{c_int, c_uint};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -10,6 +10,27 @@
 //! 3. The member fetches a state that has the second entry, and begins a new log with a vote for that state's leader.
 //!
 //! Until the second entry is committed, the log stays where it is, so an operator can still put it right.
+//!
+//! For step 2, the member asks the leader to hand over, once (`EndTerm`). It then writes REPAIR and restarts, moves the
+//! segments to `wal/broken-<index>`, and deletes REPAIR after step 3. Before that marker, a new start examines the log
+//! again; after it, every step can be repeated. Meanwhile the member counts for no election, commit, read index or
+//! lease of a leader.
+//!
+//! The repair is safe for these reasons:
+//!
+//! - **Forgotten votes.** The first entry was created after the loss, and a quorum without the member has it. So no
+//!   newer leader had been elected before the loss: one of its voters would have refused the entry. And a candidate
+//!   from before the loss lacks the entry, so no member of that quorum votes for it any more. A forgotten vote can thus
+//!   count only for a leader up to the entry's, and the new vote is greater.
+//! - **A greater term alone would prove nothing.** A vote is a pair of term and member, so one term can have several
+//!   leaders. And among five members, a candidate that is cut off can hold the member's vote for any later term.
+//! - **Forgotten entries.** Each was appended before the first entry, so it is either committed with it, and then part
+//!   of the fetched state, or can never be committed.
+//! - **Several damaged members** each need such a quorum, which cannot contain the others. So two of three wait, and
+//!   two of five are repaired.
+//!
+//! If consensus reads a damaged entry, the process restarts (`fatal::Restart`), and the start finds the damage. An
+//! error of the device or a missing permission is no damage.
 
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};

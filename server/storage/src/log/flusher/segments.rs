@@ -1,4 +1,7 @@
 //! The flusher's files: begins the next segment, prepares spares ahead, and turns old segments into spares.
+//!
+//! Segments have 256 KiB to 16 MiB. They are filled in advance and reused by renaming them, because overwriting a file
+//! is faster than extending it, and writes no metadata.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
