@@ -13,6 +13,9 @@
 //! output system                              formats and the terminal; signals and child processes
 //! failure compat                             exit codes; the names and habits of etcd's tools
 //! ```
+//!
+//! `compat/cobra.rs` finds the command in a command line, and `compat/pflag.rs` reads its flags; clap then gets them in one
+//! order. `output/terminal.rs` escapes text for terminals, and `kvd_inspect::shell` for shells.
 
 // `progress::note` escapes what it prints.
 #![warn(clippy::print_stderr)]

@@ -42,7 +42,7 @@ fn a_lost_quorum() -> Result<()> {
 fn a_used_up_quota() -> Result<()> {
     let (_cluster, operator) = start(1, &["--quota-backend-bytes=4000000".to_owned()])?;
     operator.run("while head -c 500000 /dev/urandom | base64 | kvctl put large; do :; done")?;
-    for command in operator.remedy("alarm NOSPACE", "kvctl")? {
+    for command in operator.remedy("of its quota", "kvctl")? {
         operator.run(&command)?;
     }
     operator.ensure_data()?;
@@ -56,7 +56,7 @@ fn a_damaged_member_and_a_lost_one() -> Result<()> {
     let member = cluster.members()[1].data_dir().join("member");
     operator.run(&format!("rm -r {}/state-*", member.display()))?;
     cluster.member(1).restart()?;
-    operator.until_sound(&["m1 repaired itself", "it was told to stop"])?;
+    operator.until_sound(&["m1 found damage", "it was told to stop"])?;
 
     cluster.member(2).kill()?;
     fs::remove_dir_all(cluster.members()[2].data_dir())?;

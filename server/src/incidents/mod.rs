@@ -57,13 +57,13 @@ struct Open {
 }
 
 impl Incidents {
-    /// Continues the record in a data directory that this process has locked. `broken` says why its state was set aside.
+    /// Continues the record in a data directory that this process has locked. `broken` says why its state is unusable.
     pub(crate) fn open(&self, data_dir: &Path, own: MemberId, broken: Option<&str>) {
         let (path, now_ms) = (data_dir.join(FILE), wall_clock_ms());
         let earlier = read(&path).map(|earlier| Record::resume(earlier, own.0, now_ms));
         let mut record = earlier.unwrap_or_default();
         if let Some(reason) = broken {
-            let detail = short(&format!("it set its damaged state aside ({reason})"));
+            let detail = short(&format!("it began to rebuild its state ({reason})"));
             record.happened(Fault::new(Kind::Repair, own.0, &detail), now_ms);
         }
         *lock(&self.open) = Some(Open { record, path, own: own.0 });

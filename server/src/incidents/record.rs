@@ -147,7 +147,17 @@ pub(crate) fn merge(records: impl IntoIterator<Item = (u64, Incidents)>) -> Vec<
             None => merged.push(new),
         }
     }
-    merged.into_iter().rev().take(INCIDENTS_MAX).collect()
+    // The member's own account of a stop says more than that it was unreachable meanwhile.
+    let is_explained = |silence: &Incident| {
+        let near = |one: u64, other: u64| one.abs_diff(other) <= 2 * TOLERANCE_MS;
+        silence.kind() == Kind::Unreachable
+            && merged.iter().any(|stop| {
+                (stop.kind(), &stop.members) == (Kind::Down, &silence.members)
+                    && near(stop.begun_ms, silence.begun_ms)
+                    && near(stop.ended_ms, silence.ended_ms)
+            })
+    };
+    merged.iter().rev().filter(|it| !is_explained(it)).take(INCIDENTS_MAX).cloned().collect()
 }
 
 #[cfg(test)]

@@ -113,12 +113,13 @@ pub(super) async fn open_world(
         tracing::warn!(%error, "the reserve file could not be deleted to free disk space");
     }
     let volume = Arc::new(volume);
+    let missing = data_dir.state().filter(|state| !state.exists()).map(|_| "it is missing");
     // On a thread, because reading a large state takes seconds.
     let (watch, limit, counted) = (Arc::clone(&volume), memory.clone(), meters.clone());
     let opened =
         tokio::task::spawn_blocking(move || SledStores::open(data_dir, watch, &limit, &counted));
     let (stores, live) = opened.await??;
-    incidents.open(&config.data_dir, identified.ids.member_id, live.broken.as_deref());
+    incidents.open(&config.data_dir, identified.ids.member_id, live.broken.as_deref().or(missing));
     // Not earlier, or the reserve file could take the room that opening needs.
     let levels = watch_space(folders, Arc::clone(&volume), free_bytes, shutdown.clone());
     let world = World {

@@ -1,5 +1,5 @@
 //! Drills: three members with the default timeouts, steady writes at each, and one sickness that begins and ends. Each
-//! drill has the exact limits that `server/docs/guarantees.md` promises; the seed only varies latencies and elections.
+//! drill has the exact limits that `server/docs/timing.md` promises; the seed only varies latencies and elections.
 //!
 //! Unlike a scene, a drill runs in the simulator's own process, so a seed always gives the same times.
 

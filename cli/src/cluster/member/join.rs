@@ -3,6 +3,9 @@
 //! Each step is visible in the cluster, so an interrupted command can be run again and continues where it stopped. It
 //! finds the member by its peer URL, does not start a running member again, and does not remove a member that has left
 //! already.
+//!
+//! `replace` names the member that leaves, which need not answer. So a dead member can be replaced before it is removed,
+//! and the cluster never has one member less.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! `tls`: certificates for a cluster without a CA of its own, in the files that kubeadm uses.
+//!
+//! It makes no second CA for the peer port; `generate` names the members there instead. So existing directories, and flags
+//! with one `ca.crt` for both ports, keep working, and an upgrade replaces no certificate.
 
 mod inspect;
 mod vault;

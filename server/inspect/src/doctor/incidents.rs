@@ -66,7 +66,7 @@ fn phrase(survey: &SurveyReply, incident: &Incident) -> Option<String> {
             let cause = explain(&incident.detail).map_or(&*detail, |(meaning, _)| meaning);
             format!("{who} was sick {time}: {cause}")
         }
-        Kind::Repair => format!("{who} repaired itself: {detail}"),
+        Kind::Repair => format!("{who} found damage: {detail}"),
         Kind::Alarm => format!("{who} had the alarm {detail} {time}"),
     })
 }
