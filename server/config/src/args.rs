@@ -61,7 +61,7 @@ impl Given {
         self.0.iter().map(|(name, value)| (*name, value.as_str()))
     }
 
-    /// As in etcd, a value given by the flag's older name takes precedence.
+    /// A value given by the flag's older name takes precedence.
     fn value(&self, name: &str) -> Option<&str> {
         let older = flags::all().find_map(|flag| match flag.role {
             Role::Alias(of) if of == name => self.0.get(flag.name),
@@ -109,6 +109,7 @@ pub(crate) fn read(args: &[String]) -> Result<Read, ConfigError> {
             // As in etcd, an empty value changes nothing: the variable of a script may be unset.
             continue;
         }
+        let value = flags::units::plain(flag, value);
         if let Some(complaint) = flag.kind.complaint(&value) {
             let kind = if flag.kind == Kind::Bool { "boolean value" } else { "value" };
             return Err(ConfigError::Usage(format!(
@@ -128,5 +129,14 @@ fn undefined(name: &str) -> String {
 }
 
 fn stray(arg: &str) -> ConfigError {
-    ConfigError::Invalid(format!("{arg:?} is not a valid flag"))
+    let hint = match arg {
+        "start" | "run" | "serve" | "server" | "up" => {
+            "; `kvd` alone starts a member, and `kvd dev` a local cluster"
+        }
+        "get" | "put" | "set" | "del" | "delete" | "watch" | "status" | "member" | "backup" => {
+            "; kvd is the server, and kvctl its client"
+        }
+        _ => "",
+    };
+    ConfigError::Invalid(format!("{arg:?} is not a valid flag{hint}"))
 }

@@ -86,7 +86,7 @@ fn tokens(given: &Given) -> Result<TokenConfig, ConfigError> {
     let wrong = |why: &str| ConfigError::Invalid(format!("--auth-token={text}: {why}"));
     let mut parts = text.split(',');
     match parts.next().unwrap_or_default() {
-        "simple" => {
+        "simple" | "" => {
             let seconds = Some(given.number("auth-token-ttl")?).filter(|seconds| *seconds > 0);
             Ok(TokenConfig::Simple { ttl: Duration::from_secs(seconds.unwrap_or(300)) })
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::args::Given;
-use super::{ConfigError, duration};
+use super::{ConfigError, Warning, duration};
 
 /// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,47 +15,43 @@ pub enum AutoCompaction {
 }
 
 /// Reads `--auto-compaction-mode` and `--auto-compaction-retention`; `None` if all history is kept.
-pub(super) fn read(given: &Given) -> Result<Option<AutoCompaction>, ConfigError> {
+///
+/// etcd starts with some settings that ask for a compaction and never get one. They get a warning.
+pub(super) fn read(
+    given: &Given,
+    warnings: &mut Vec<Warning>,
+) -> Result<Option<AutoCompaction>, ConfigError> {
     let invalid = |message: String| ConfigError::Invalid(message);
     let (mode, retention) =
         (given.text("auto-compaction-mode"), given.text("auto-compaction-retention"));
-    if ["", "0"].contains(&retention) && mode.is_empty() {
+    if !["periodic", "revision", ""].contains(&mode) {
+        return Err(invalid(format!("unknown auto-compaction-mode {mode:?}")));
+    }
+    let number = retention.parse::<i64>().ok().filter(|number| *number >= 0);
+    let period = duration::parse(retention);
+    if retention.is_empty() || number == Some(0) || period == Some(Duration::ZERO) {
         return Ok(None);
     }
-    let is_periodic = match mode {
-        "periodic" => true,
-        "revision" => false,
-        // etcd would start without compaction.
-        "" => return Err(invalid("undefined auto-compaction-mode".to_owned())),
-        other => return Err(invalid(format!("unknown auto-compaction-mode {other:?}"))),
-    };
-    let retention = if retention.is_empty() { "0" } else { retention };
-    let number = retention.parse::<i64>().ok().filter(|number| *number >= 0);
-    Ok(match (number, is_periodic) {
-        (Some(0), _) => None,
-        (Some(revisions), false) => Some(AutoCompaction::Revisions(revisions)),
-        (Some(hours), true) => {
+    let is_negative = retention.strip_prefix('-').and_then(duration::parse).is_some();
+    let kept = match (mode, number, period) {
+        (_, None, None) if !is_negative => {
+            let complaint = complaint(retention);
+            return Err(invalid(format!("error parsing CompactionRetention: time: {complaint}")));
+        }
+        ("revision", Some(revisions), _) => Some(AutoCompaction::Revisions(revisions)),
+        ("periodic", Some(hours), _) => {
             let seconds = hours.unsigned_abs().checked_mul(3600);
-            let too_long =
-                || invalid(format!("--auto-compaction-retention={retention} is too long"));
-            Some(AutoCompaction::Periodic(Duration::from_secs(seconds.ok_or_else(too_long)?)))
+            seconds.map(|seconds| AutoCompaction::Periodic(Duration::from_secs(seconds)))
         }
-        (None, true) => {
-            let period = duration::parse(retention).ok_or_else(|| {
-                invalid(format!(
-                    "error parsing CompactionRetention: time: {}",
-                    complaint(retention)
-                ))
-            })?;
-            (!period.is_zero()).then_some(AutoCompaction::Periodic(period))
-        }
-        // etcd would use the duration's nanoseconds as a number of revisions.
-        (None, false) => {
-            return Err(invalid(format!(
-                "--auto-compaction-retention={retention} is not a number of revisions"
-            )));
-        }
-    })
+        ("periodic", None, period) => period.map(AutoCompaction::Periodic),
+        // In the mode `revision`, etcd takes a duration's nanoseconds for a number of revisions.
+        _ => None,
+    };
+    warnings.extend(kept.is_none().then(|| Warning {
+        message: "no history is compacted: the mode `periodic` needs a time, and `revision` a number of revisions",
+        subject: format!("--auto-compaction-mode={mode} --auto-compaction-retention={retention}"),
+    }));
+    Ok(kept)
 }
 
 /// Go's error text for an invalid duration.

@@ -58,6 +58,7 @@ pub(crate) fn read(
                  flag (either unset environment variable or disable flag)"
             )));
         }
+        let value = flags::units::plain(flag, value);
         if let Some(complaint) = flag.kind.complaint(&value) {
             return Err(ConfigError::Invalid(format!(
                 "invalid value {value:?} for {name}: {complaint}"

@@ -91,6 +91,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(Given, Vec<String>), ConfigError> {
             if value.is_empty() {
                 continue;
             }
+            let value = flags::units::plain(flag, value);
             if let Some(complaint) = flag.kind.complaint(&value) {
                 return Err(invalid(&format!(
                     "invalid value {value:?} for key {key}: {complaint}"
@@ -207,6 +208,13 @@ fn text_of(kind: Kind, value: &Value) -> Option<String> {
         (Kind::Text, Value::Array(items)) => {
             let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
             texts.map(|texts| texts.join(","))
+        }
+        // A number with a unit.
+        (Kind::Uint | Kind::Int | Kind::Duration, Value::String(text))
+            if text.starts_with(|it: char| it.is_ascii_digit())
+                && text.ends_with(char::is_alphabetic) =>
+        {
+            Some(text.clone())
         }
         (Kind::Bool, Value::Bool(value)) => Some(value.to_string()),
         (Kind::Uint | Kind::Uint32 | Kind::Int, Value::Number(number)) => whole(number),

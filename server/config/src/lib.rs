@@ -272,7 +272,15 @@ pub fn parse(
     environment: impl IntoIterator<Item = (String, String)>,
     read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
 ) -> Result<Invocation, ConfigError> {
+    let is_etcd = Path::new(program).file_name() == Some("etcd".as_ref());
     match args.first().map(String::as_str) {
+        Some("version") if !is_etcd => {
+            return Ok(Invocation::Print(format!(
+                "kvd {}\n{}",
+                env!("CARGO_PKG_VERSION"),
+                version()
+            )));
+        }
         Some("version" | "-V") => return Ok(Invocation::Print(version())),
         Some("help") => return Ok(Invocation::Print(flags::help())),
         _ => {}
@@ -294,7 +302,6 @@ pub fn parse(
             (given, Warning::of_all(message, &unknown).into_iter().collect())
         }
     };
-    let is_etcd = Path::new(program).file_name() == Some("etcd".as_ref());
     resolve::config(&given, is_etcd, warnings).map(|config| Invocation::Serve(Box::new(config)))
 }
 

@@ -88,10 +88,10 @@ pub(super) fn read(
         "zap" => {}
         other => return Err(invalid(format!("unknown logger option {other:?}"))),
     }
-    let level = match given.text("log-level") {
+    let level = match given.text("log-level").to_ascii_lowercase().as_str() {
         "debug" => LogLevel::Debug,
         "" | "info" => LogLevel::Info,
-        "warn" => LogLevel::Warn,
+        "warn" | "warning" => LogLevel::Warn,
         "error" | "dpanic" | "panic" | "fatal" => LogLevel::Error,
         other => return Err(invalid(format!("--log-level: unknown level {other:?}"))),
     };

@@ -102,7 +102,7 @@ pub(crate) fn config(
         quota_bytes: given.number("quota-backend-bytes")?,
         clears_alarm: clears_alarm(given, is_etcd),
         adopts_etcd_data: given.bool("adopt-etcd-data"),
-        auto_compaction: compaction::read(given)?,
+        auto_compaction: compaction::read(given, &mut warnings)?,
         backup: backup::read(given)?,
         request_bytes_max: given.number("max-request-bytes")?,
         response_bytes_max: Some(given.number("max-response-bytes")?).filter(|it| *it > 0),
@@ -224,8 +224,8 @@ fn cluster_state(given: &Given) -> Result<ClusterState, ConfigError> {
 
 fn learners_max(given: &Given) -> Result<usize, ConfigError> {
     match given.number::<i64>("max-learners").map(usize::try_from)? {
-        Ok(learners) if learners > 0 => Ok(learners),
-        _ => Err(invalid("--max-learners must be greater than 0".into())),
+        Ok(learners) => Ok(learners),
+        Err(_negative) => Err(invalid("--max-learners must not be negative".into())),
     }
 }
 

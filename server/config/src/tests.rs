@@ -5,6 +5,7 @@ use super::*;
 mod encrypted;
 mod grown;
 mod misplaced;
+mod spellings;
 
 fn args(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
@@ -320,16 +321,11 @@ fn history_is_kept_for_a_time_or_a_number_of_revisions() {
     assert_eq!(invalid("--auto-compaction-mode=period"), "unknown auto-compaction-mode \"period\"");
     assert_eq!(kept("--auto-compaction-mode= --auto-compaction-retention="), None);
     assert_eq!(
-        invalid("--auto-compaction-mode= --auto-compaction-retention=1"),
-        "undefined auto-compaction-mode"
-    );
-    assert_eq!(
         invalid("--auto-compaction-retention=5x"),
         "error parsing CompactionRetention: time: unknown unit \"x\" in duration \"5x\""
     );
     assert!(invalid("--auto-compaction-retention=-1").ends_with("missing unit in duration \"-1\""));
     assert!(invalid("--auto-compaction-retention=h").ends_with("invalid duration \"h\""));
-    assert!(invalid(&format!("{revisions}=10m")).contains("not a number of revisions"));
 }
 
 /// If the program is called `etcd`, the alarm stays until an operator disarms it, unless the flag says otherwise.
@@ -376,7 +372,7 @@ fn numbers_keep_to_their_range() {
     usage_error("--max-concurrent-streams 4294967296");
     usage_error("--client-threads 256");
     usage_error("--snapshot-count -1");
-    assert!(invalid("--max-learners 0").contains("greater than 0"));
+    assert!(invalid("--max-learners -1").contains("not be negative"));
     assert_eq!(config("--grpc-keepalive-interval 0s").connections.keepalive_interval, None);
     let interval = |flags: &str| config(flags).watch_progress_interval.as_millis();
     assert_eq!(interval(""), 600_000);

@@ -51,16 +51,20 @@ impl Url {
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         let scheme_error = || UrlError::Scheme(text.to_owned());
-        let (scheme, rest) = text.split_once("://").ok_or_else(scheme_error)?;
+        let socket = || text.split_once(':').filter(|(scheme, _)| scheme.starts_with("unix"));
+        let (scheme, rest) = text.split_once("://").or_else(socket).ok_or_else(scheme_error)?;
         let scheme = Scheme::parse(&scheme.to_ascii_lowercase()).ok_or_else(scheme_error)?;
         if matches!(scheme, Scheme::Unix | Scheme::Unixs) {
             return Ok(Self { scheme, host: rest.to_owned(), port: 0 });
         }
+        // A login, a query and a fragment have no effect in etcd.
+        let rest = rest.split(['?', '#']).next().unwrap_or_default();
         if let Some((_, path)) = rest.split_once('/')
             && !path.is_empty()
         {
             return Err(UrlError::Path(text.to_owned()));
         }
+        let rest = rest.rsplit('@').next().unwrap_or_default();
         let address_error = || UrlError::Address(text.to_owned());
         let (host, port) = rest.trim_end_matches('/').rsplit_once(':').ok_or_else(address_error)?;
         let port = port.parse().map_err(|_not_a_port| address_error())?;

@@ -3,8 +3,12 @@
 //!
 //! `resolve` checks combinations of flags.
 
+mod help;
 mod table;
+pub(crate) mod units;
 mod unserved;
+
+pub(crate) use self::help::help;
 
 /// The kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +130,7 @@ fn number(text: &str) -> Option<i128> {
     Some(if negative { -number } else { number })
 }
 
-/// All flags: the served ones in the order of the help, then the others by name.
+/// All flags: the served ones in the order of the manual, then the others by name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Flag> {
     table::SERVED.iter().chain(unserved::OTHERS)
 }
@@ -151,37 +155,6 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// The text of `--help`.
-pub(crate) fn help() -> String {
-    let mut text = String::from(
-        "kvd is a replicated key-value store that speaks etcd's API.\n\n\
-         Usage:\n\
-         \x20 kvd [flags]\n\
-         \x20     Start a member.\n\
-         \x20 kvd dev\n\
-         \x20     Start a local cluster of three members.\n\
-         \x20 kvd demo\n\
-         \x20     Show that acknowledged writes survive the death of the leader.\n\
-         \x20 kvd gateway start\n\
-         \x20     Forward connections to the members of a cluster.\n\
-         \x20 kvd vip\n\
-         \x20     Give a virtual address to one healthy member.\n\
-         \x20 kvd version\n\
-         \x20     Show the version.\n\n\
-         Every flag can also be set as ETCD_NAME_OF_THE_FLAG or KVD_NAME_OF_THE_FLAG in the environment, or in the \
-         file that --config-file names.\n\n\
-         Flags:\n",
-    );
-    for flag in table::SERVED {
-        text.push_str(&format!("  --{} {}{}\n", flag.name, flag.kind.word(), default_note(flag)));
-        text.push_str(&format!("    \t{}\n", meaning(flag)));
-    }
-    text.push_str(
-        "\netcd's other flags are recognized; server/docs/flags.md says how each is treated.\n",
-    );
-    text
-}
-
 /// The text of `server/docs/flags.md`; a test compares them.
 #[cfg(test)]
 pub(crate) fn markdown() -> String {
@@ -193,6 +166,7 @@ pub(crate) fn markdown() -> String {
          - on the command line: `--name=value` or `--name value`, also with a single dash;\n\
          - in the environment: `ETCD_NAME=value` or `KVD_NAME=value`, in capitals and with `_` in place of `-`;\n\
          - in the YAML file that `--config-file` names: `name: value`, with times in nanoseconds.\n\n\
+         Unlike in etcd, sizes and times may have units: `8GiB` or `8Gi`, `500MB`, `2s`, `7d`.\n\
          As in etcd, most TLS flags have keys in the sections `client-transport-security` and `peer-transport-security`.\n\
          `client-crl-file` and `peer-crl-file` stand outside of them.\n\
          With `--config-file`, kvd ignores all other flags and environment variables.\n\
@@ -265,10 +239,6 @@ fn meaning(flag: &Flag) -> String {
     format!("{}{origin}", flag.help)
 }
 
-fn default_note(flag: &Flag) -> String {
-    if flag.default.is_empty() { String::new() } else { format!(" (default {})", flag.default) }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -334,13 +304,5 @@ mod tests {
             markdown(),
             "stale; KVD_RECORD=1 cargo test -p kvd-config flags writes it"
         );
-    }
-
-    #[test]
-    fn help_names_every_served_flag() {
-        let help = help();
-        for flag in table::SERVED {
-            assert!(help.contains(&format!("--{} ", flag.name)), "{}", flag.name);
-        }
     }
 }

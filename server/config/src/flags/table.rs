@@ -1,4 +1,4 @@
-//! The flags that kvd serves, in the order in which `--help` shows them.
+//! The flags that kvd serves, in the order in which the manual shows them.
 
 use super::{Flag, Kind, Role};
 
