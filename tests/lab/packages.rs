@@ -38,7 +38,12 @@ fn pack_and_run() -> Result<()> {
     };
     let (stripped, packages) = (directory("programs")?, directory("packages")?);
     // The time to pack the programs grows with their size.
-    for (program, name) in [(programs::kvd()?, "kvd"), (programs::kvctl()?, "kvctl")] {
+    let all = [
+        (programs::kvd()?, "kvd"),
+        (programs::kvctl()?, "kvctl"),
+        (programs::kvd_chaos()?, "kvd-chaos"),
+    ];
+    for (program, name) in all {
         run(tool("strip")?.arg(program).arg("-o").arg(stripped.join(name)))?;
     }
     run(script("pack").arg("--fast").arg(&stripped).arg(MACHINE).arg(&packages))?;
@@ -49,6 +54,11 @@ fn pack_and_run() -> Result<()> {
     let archive = directory("archive")?;
     extract(&packages.join(format!("{name}.tar.xz")), &archive)?;
     check_files(&archive.join(&name), &archive.join(&name).join("share"))?;
+    // Without Go, only the packed checker can give the second verdict.
+    let history = programs::workspace().join("tests/chaos/histories/valid.edn");
+    let mut chaos = programs::command(archive.join(&name).join("kvd-chaos"));
+    let verdicts = run(chaos.arg("check").arg(history).env("PATH", ""))?;
+    ensure!(verdicts.contains("Porcupine, operations: valid"), "{verdicts}");
     debian::check(&packages).context("the Debian package")?;
     image::check(&packages.join(format!("{name}-image.tar")), &stripped).context("the image")
 }

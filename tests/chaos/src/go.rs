@@ -9,7 +9,9 @@ use kvd_kit::programs::{tools, workspace};
 
 /// The checker that we did not write.
 pub fn porcupine() -> anyhow::Result<PathBuf> {
-    build("tests/chaos/porcupine", "porcupine")
+    // The archive has it beside this program.
+    let packed = std::env::current_exe()?.with_file_name("kvd-porcupine");
+    if packed.is_file() { Ok(packed) } else { build("tests/chaos/porcupine", "porcupine") }
 }
 
 /// The program that delays the syncs of another one.

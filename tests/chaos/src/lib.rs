@@ -26,6 +26,7 @@ mod nemesis;
 pub mod network;
 pub mod outcome;
 mod recorder;
+mod registers;
 pub mod report;
 pub mod run;
 pub mod settings;

@@ -16,6 +16,8 @@ const REQUESTS_ONLY: [&str; 5] = ["grant", "attach", "renew", "revoke", "restore
 pub struct Outcome {
     title: String,
     checks: Vec<Check>,
+    /// What a reader must know to read the verdict rightly. It stands beside the verdict.
+    pub(crate) terms: Vec<String>,
     pub(crate) facts: Vec<(String, String)>,
     pub(crate) command: String,
     pub(crate) series: Option<Series>,
@@ -98,6 +100,7 @@ impl Outcome {
         let page = Page {
             title: &self.title,
             verdict: self.verdict(),
+            terms: &self.terms,
             checks: &self.checks,
             facts: &self.facts,
             command: &self.command,
@@ -133,7 +136,7 @@ impl Outcome {
             )
         }));
         let violations = lines(&mut self.evidence.iter().map(|evidence| string(&evidence.text)));
-        let notes = lines(&mut self.notes.iter().map(|note| string(note)));
+        let notes = lines(&mut self.terms.iter().chain(&self.notes).map(|note| string(note)));
         format!(
             "{{:valid? {}\n :checks\n [{checks}]\n :violations\n [{violations}]\n :faults\n [{faults}]\n :notes\n [{notes}]}}\n",
             valid(self.verdict())
@@ -172,6 +175,8 @@ impl fmt::Display for Outcome {
         for Check { name, verdict, text } in &self.checks {
             writeln!(f, "{name}: {}; {}", word(*verdict), plain(text))?;
         }
-        writeln!(f, "verdict: {}", word(self.verdict()))
+        // A job's summary may show only this line.
+        let terms = String::from_iter(self.terms.iter().map(|term| format!("; {term}")));
+        writeln!(f, "verdict: {}{terms}", word(self.verdict()))
     }
 }

@@ -21,7 +21,7 @@ use crate::report::Verdict;
 use crate::settings::{Orders, Settings, names};
 use crate::workload::{self, Clients, Phase, Shared};
 use crate::workload_kind::Workload;
-use crate::{convert, describe, namespaces};
+use crate::{convert, describe, namespaces, registers};
 
 /// Time between two lines of progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -38,11 +38,12 @@ pub fn run(settings: Settings) -> anyhow::Result<Outcome> {
     let folder = create_folder(&orders)?;
     outcome.command = orders.command();
     outcome.notes.extend_from_slice(&orders.notes);
-    outcome.facts = facts(&orders);
+    (outcome.facts, outcome.terms) = (facts(&orders), orders.provocations());
     fs::write(folder.join("command.txt"), format!("{}\n", outcome.command))?;
     eprintln!("{}", outcome.command);
     let history = folder.join("history.edn");
     exercise(orders, &folder, &history, &mut outcome)?;
+    registers::write(&history, &folder.join("registers")).context("writing the registers")?;
     eprintln!("judging the history");
     outcome.judge(&history, porcupine.as_deref())?;
     fs::write(folder.join("results.edn"), outcome.edn())?;
@@ -182,7 +183,7 @@ fn read_members(cluster: &Cluster, shared: &Shared) -> anyhow::Result<Vec<FinalR
 }
 
 fn judge_members(incidents: Incidents, orders: &Orders, outcome: &mut Outcome) {
-    let Incidents { mut crashes, notes, interventions, outage, faults } = incidents;
+    let Incidents { mut crashes, notes, interventions, outage, faults, strikes } = incidents;
     crashes.extend(outage);
     if crashes.is_empty() {
         let text = format!(
@@ -196,8 +197,18 @@ fn judge_members(incidents: Incidents, orders: &Orders, outcome: &mut Outcome) {
     let missed: Vec<_> = orders.faults.iter().copied().filter(|it| !faults.contains(it)).collect();
     if faults.is_empty() && !missed.is_empty() {
         outcome.check("faults", Verdict::Undecided, "the run ended before its first fault");
-    } else if !missed.is_empty() {
-        outcome.notes.push(format!("The run ended before these faults: {}.", names(&missed)));
+    }
+    let kinds = format!("{} of {} kinds", faults.len(), orders.faults.len());
+    outcome.terms.push(match strikes {
+        0 => "no fault ran".to_owned(),
+        1 => format!("1 fault ran, {kinds}"),
+        _ => format!("{strikes} faults ran, {kinds}"),
+    });
+    if !missed.is_empty() {
+        outcome.terms.push(format!("the run ended before these faults: {}", names(&missed)));
+    }
+    if !orders.notes.is_empty() {
+        outcome.terms.push(format!("{} faults or workloads were left out", orders.notes.len()));
     }
 }
 

@@ -88,13 +88,13 @@ pub struct Settings {
 /// The flags that choose the checkers.
 #[derive(Args, Clone, Debug)]
 pub struct Judges {
-    /// Do not ask Porcupine, even if Go is installed
+    /// Do not ask Porcupine, even if it is at hand
     #[arg(long)]
     no_porcupine: bool,
 }
 
 impl Judges {
-    /// Builds Porcupine, or notes why there is no second verdict.
+    /// Finds or builds Porcupine, or notes why there is no second verdict.
     pub fn porcupine(&self, notes: &mut Vec<String>) -> Option<PathBuf> {
         let note = |error| notes.push(format!("Porcupine gave no verdict; it needs Go: {error:#}"));
         (!self.no_porcupine).then(go::porcupine)?.map_err(note).ok()
@@ -110,7 +110,7 @@ pub(crate) struct Orders {
     pub(crate) members: usize,
     pub(crate) seed: u64,
     pub(crate) server: PathBuf,
-    /// What the server says of its version.
+    /// The server and its release, such as `kvd 0.2.0`.
     pub(crate) version: String,
     pub(crate) is_kvd: bool,
     /// What `all` left out, and why.
@@ -137,7 +137,7 @@ impl Orders {
             members: settings.members.into(),
             seed: settings.seed.unwrap_or_else(|| fresh_seed().into()),
             server,
-            is_kvd: version.contains("kvd-"),
+            is_kvd: version.starts_with("kvd "),
             version,
             notes: Vec::new(),
             settings,
@@ -161,10 +161,31 @@ impl Orders {
 
     /// The run in a few words.
     pub(crate) fn title(&self) -> String {
-        let server = self.server.file_name().unwrap_or_default().display();
         let (workloads, faults) =
             (self.settings.workload.join(", "), self.settings.faults.join(", "));
-        format!("{server}: workload {workloads}; faults {faults}")
+        let reads = if self.settings.serializable { " with serializable reads" } else { "" };
+        format!("{}{reads}: workload {workloads}; faults {faults}", self.version)
+    }
+
+    /// The settings with which no store promises a valid history.
+    pub(crate) fn provocations(&self) -> Vec<String> {
+        let has_no_sync = self
+            .settings
+            .server_flag
+            .iter()
+            .any(|it| it.contains("unsafe-no-fsync") && !it.ends_with("=false"));
+        let all = [
+            (
+                self.settings.serializable,
+                "the clients asked for serializable reads, which may be stale",
+            ),
+            (
+                self.workloads.contains(&Workload::LockUnfenced),
+                "the clients used a lock without fencing",
+            ),
+            (has_no_sync, "the members were told not to sync"),
+        ];
+        all.iter().filter(|(is_set, _)| *is_set).map(|(_, text)| (*text).to_owned()).collect()
     }
 
     /// The program that restores, and replaces members.
@@ -299,7 +320,11 @@ fn identify(program: &Path) -> anyhow::Result<(PathBuf, String)> {
     let path = std::path::absolute(found.find(|path| path.is_file()).unwrap_or(program.into()))?;
     ensure!(path.is_file(), "{} is no file", path.display());
     let version = ask(&path, "--version")?;
-    Ok((path, version.lines().take(2).collect::<Vec<_>>().join(", ")))
+    // kvd answers as etcd does, with its own release in place of the commit.
+    let field = |name: &str| version.lines().find_map(|line| line.strip_prefix(name));
+    let kvd = field("Git SHA: kvd-").map(|release| format!("kvd {release}"));
+    let etcd = || field("etcd Version: ").map(|release| format!("etcd {release}"));
+    Ok((path, kvd.or_else(etcd).unwrap_or_else(|| version.lines().take(1).collect())))
 }
 
 /// What a server prints for a flag such as `--help`.

@@ -59,6 +59,11 @@ pub fn kvctl() -> anyhow::Result<PathBuf> {
     Ok(built()?.join("kvctl"))
 }
 
+/// kvd-chaos, built from this tree.
+pub fn kvd_chaos() -> anyhow::Result<PathBuf> {
+    Ok(built()?.join("kvd-chaos"))
+}
+
 /// A file that `tests/install` installs, by its path in [`tools`].
 pub fn installed(path: &str) -> anyhow::Result<PathBuf> {
     existing(tools().join(path), INSTALL)
@@ -153,7 +158,8 @@ fn build() -> anyhow::Result<PathBuf> {
     let profile = directory.file_name().filter(|name| *name != "debug");
     let mut build = cargo();
     // With a test among the targets, cargo chooses the features of `cargo test --workspace`, and reuses its build.
-    build.args(["build", "--workspace", "--bin", "kvd", "--bin", "kvctl", "--test", "demo"]);
+    build.args(["build", "--workspace", "--bin", "kvd", "--bin", "kvctl", "--bin", "kvd-chaos"]);
+    build.args(["--test", "demo"]);
     build.arg("--profile").arg(profile.unwrap_or(OsStr::new("test")));
     build.arg("--target-dir").arg(target).stderr(Stdio::piped());
     let mut cargo = build.spawn().context("running cargo")?;

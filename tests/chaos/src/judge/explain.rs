@@ -8,8 +8,9 @@ use super::part::{Action, Call, Id, Part, Step};
 use super::value::Value;
 use crate::evidence::{Evidence, Span};
 
-/// Items of a read that are always shown. Of a longer read, only the items that matter are shown.
+/// Items of a read that are always shown. Of a longer read, only the items that matter and the last ones are shown.
 const ITEMS_MAX: usize = 8;
+const LAST_ITEMS: usize = 3;
 
 /// The evidence for an invalid part that was shrunk from these operations.
 pub(super) fn violation(operations: &[Operation], small: &Part) -> Evidence {
@@ -24,7 +25,7 @@ pub(super) fn violation(operations: &[Operation], small: &Part) -> Evidence {
     let span = |call: &Call| {
         let operation = &operations[call.source];
         Span {
-            process: format!("process {}", operation.process),
+            process: client(operation),
             begun: time(operation.begun),
             ended: operation.ended.map(time),
             text: describe(operation, call, small),
@@ -52,9 +53,14 @@ pub(super) fn unconfirmed(operations: &[Operation], kvd_check: Verdict) -> Evide
     Evidence { text, spans: Vec::new() }
 }
 
+fn client(operation: &Operation) -> String {
+    let node = operation.node.as_ref().map(|node| format!(" on {node}"));
+    format!("process {}{}", operation.process, node.unwrap_or_default())
+}
+
 fn summary(operation: &Operation, call: &Call, part: &Part) -> String {
     let line = operation.ended.unwrap_or(operation.begun).line;
-    let actor = format!("process {} (line {line})", operation.process);
+    let actor = format!("{} (line {line})", client(operation));
     let reason =
         |step: &Step| reason(part, call, step, &actor, &operation.accesses[step.source].object());
     let mut observations = call.steps.iter().filter(|step| step.action.observes());
@@ -131,7 +137,8 @@ fn abridged(value: &Value, step: &Step, part: &Part) -> String {
     let Some(items) = value.items().filter(|items| items.len() > ITEMS_MAX) else {
         return value.to_string();
     };
-    let kept: BTreeSet<&Value> = ids.iter().map(|id| &part.values[*id]).collect();
+    let last = items.iter().rev().take(LAST_ITEMS);
+    let kept: BTreeSet<&Value> = ids.iter().map(|id| &part.values[*id]).chain(last).collect();
     let show = |item: &Value| if kept.contains(item) { item.to_string() } else { "…".to_owned() };
     let mut shown: Vec<String> = items.iter().map(show).collect();
     shown.dedup_by(|one, other| one == "…" && other == "…");

@@ -25,6 +25,7 @@ pub(super) struct Totals {
 /// The fields of one entry of a client.
 struct Entry<'a> {
     process: Value,
+    node: Option<Box<str>>,
     kind: &'a str,
     name: &'a str,
     value: Option<&'a Edn<'a>>,
@@ -87,7 +88,8 @@ impl<'a> Entry<'a> {
             _ => None,
         };
         let moment = Moment { time, ..moment };
-        Ok(Some(Self { process, kind, name: keyword("f")?, value: field("value"), moment }))
+        let node = field("node").map(|node| node.to_string().trim_matches('"').into());
+        Ok(Some(Self { process, node, kind, name: keyword("f")?, value: field("value"), moment }))
     }
 
     fn value(&self) -> Result<Value> {
@@ -137,10 +139,12 @@ impl Pairing {
             );
         }
         let accesses = function.accesses(&value, has_key)?;
-        let Entry { process, moment: begun, .. } = entry;
+        let Entry { process, node, moment: begun, .. } = entry;
         self.totals.operations += 1;
-        self.open
-            .insert(process.clone(), Operation { process, function, begun, ended: None, accesses });
+        self.open.insert(
+            process.clone(),
+            Operation { process, node, function, begun, ended: None, accesses },
+        );
         Ok(())
     }
 

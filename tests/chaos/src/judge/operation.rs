@@ -8,6 +8,8 @@ use super::value::Value;
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) process: Value,
+    /// The member that was asked, if the history says so.
+    pub(super) node: Option<Box<str>>,
     pub(super) function: Function,
     pub(super) begun: Moment,
     /// `None` if the outcome is unknown. The results of its reads then mean nothing.

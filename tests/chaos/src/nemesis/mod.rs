@@ -57,8 +57,9 @@ pub(crate) struct Incidents {
     pub(crate) interventions: u64,
     /// Why the cluster did not serve again after an episode.
     pub(crate) outage: Option<String>,
-    /// The faults that happened.
+    /// The kinds of faults that happened, and how many faults these were.
     pub(crate) faults: Vec<Fault>,
+    pub(crate) strikes: u64,
 }
 
 impl<'a> Nemesis<'a> {
@@ -127,6 +128,7 @@ impl<'a> Nemesis<'a> {
         });
         for strike in &mut strikes {
             self.step("start", strike, Self::begin)?;
+            self.incidents.strikes += 1;
             if !self.incidents.faults.contains(&strike.fault) {
                 self.incidents.faults.push(strike.fault);
             }

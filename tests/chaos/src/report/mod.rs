@@ -77,6 +77,8 @@ pub struct Page<'a> {
     pub title: &'a str,
     /// The verdict of all checkers together.
     pub verdict: Verdict,
+    /// What a reader must know to read the verdict rightly.
+    pub terms: &'a [String],
     /// One row for each checker.
     pub checks: &'a [Check],
     /// Names and values that describe the run.

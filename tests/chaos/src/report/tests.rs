@@ -6,6 +6,7 @@ use crate::evidence::Span;
 const EMPTY: Page<'_> = Page {
     title: "run",
     verdict: Verdict::Undecided,
+    terms: &[],
     checks: &[],
     facts: &[],
     command: "",
@@ -41,6 +42,7 @@ fn hostile_texts_stay_text() {
     let span =
         Span { process: bad.into(), begun: 0, ended: None, text: bad.into(), is_culprit: true };
     let page = Page {
+        terms: &[],
         title: bad,
         verdict: Verdict::Invalid,
         checks: &[Check { name: bad.into(), verdict: Verdict::Invalid, text: bad.into() }],

@@ -14,6 +14,7 @@ const MAX_VIOLATIONS: usize = 10;
 pub(super) struct View<'a> {
     title: &'a str,
     verdict: Verdict,
+    terms: &'a [String],
     checks: &'a [Check],
     facts: &'a [(String, String)],
     command: &'a str,
@@ -35,6 +36,7 @@ impl<'a> View<'a> {
         Self {
             title: page.title,
             verdict: page.verdict,
+            terms: page.terms,
             checks: page.checks,
             facts: page.facts,
             command: page.command,

@@ -11,7 +11,14 @@ use crate::support::Run;
 fn nothing_acknowledged_is_lost_to_kills_and_pauses() -> Result<()> {
     let flags = "--workload=register,append,watch,lease,kubernetes --faults=kill,kill-all,pause,compact \
                  --rounds=2 --fault-time=1s --no-porcupine";
-    let run = Run::of(&kvd()?, flags)?.ends(0, &["start-kill", "verdict: valid"])?;
+    let run = Run::of(&kvd()?, flags)?
+        .ends(0, &["start-kill", "verdict: valid; 8 faults ran, 4 of 4 kinds"])?;
+    let history = run.file("history.edn")?;
+    let key = history.split(":f :write, :value [").nth(1).and_then(|rest| rest.split(' ').next());
+    let register = run.file(&format!("registers/{}.edn", key.unwrap_or_default()))?;
+    let of_key = [":read", ":write", ":cas"]
+        .map(|f| history.matches(&format!(":f {f}, :value [{} ", key.unwrap_or_default())).count());
+    ensure!(register.lines().count() == of_key.iter().sum::<usize>(), "{register}");
     for member in 0..3 {
         let log = run.file(&format!("m{member}.log"))?;
         let is_error = |line: &&str| {
@@ -61,7 +68,10 @@ fn serializable_reads_are_reported_as_stale() -> Result<()> {
     let flags = "--serializable --faults=swallow --rounds=2 --fault-time=1s --no-porcupine";
     let texts = ["kvd-check, requests: valid", "kvd-check, operations: invalid", "violation: "];
     let run = Run::of(&kvd()?, flags)?.ends(1, &texts)?;
-    ensure!(run.file("index.html")?.contains("process "), "the page lacks the timeline");
+    let page = run.file("index.html")?;
+    let (head, evidence) = page.split_once("<h2>").unwrap_or_default();
+    ensure!(head.contains("kvd 0.") && head.contains("asked for serializable reads"), "{head}");
+    ensure!(evidence.contains(" on m"), "the page lacks the timeline, or its members");
     Ok(())
 }
 
