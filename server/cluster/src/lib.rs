@@ -46,8 +46,6 @@ pub struct Plan {
     pub program: Command,
     /// The member's flags.
     pub arguments: Vec<String>,
-    /// Called with the member's name and each line that it logs.
-    pub on_line: fn(&str, &str),
     /// The file to which the log of every start is appended.
     pub log_file: Option<PathBuf>,
     name: String,
@@ -75,16 +73,7 @@ impl Plan {
             format!("--initial-advertise-peer-urls={peer_url}"),
         ];
         let log_file = None;
-        Self {
-            program,
-            arguments,
-            on_line: |_, _| {},
-            log_file,
-            name,
-            data_dir,
-            client_url,
-            peer_url,
-        }
+        Self { program, arguments, log_file, name, data_dir, client_url, peer_url }
     }
 
     /// Starts the member. It may not serve yet.
@@ -98,12 +87,11 @@ impl Plan {
         let (output, input) = io::pipe().with_context(doing)?;
         // Before the process, so that a process that runs is always read.
         let log = Arc::new(Log::default());
-        let (reader, name, on_line) = (Arc::clone(&log), self.name.clone(), self.on_line);
+        let reader = Arc::clone(&log);
         let append = |path| File::options().create(true).append(true).open(path);
         let file = self.log_file.as_ref().map(append).transpose().with_context(doing)?;
         let read = move || {
             reader.read(output, |line| {
-                on_line(&name, line);
                 if let Some(mut file) = file.as_ref() {
                     // The member must not wait for its reader, even if the copy's disk is full.
                     let _copied = file.write_all(format!("{line}\n").as_bytes());

@@ -70,7 +70,7 @@ async fn show(program: &Path) -> Result<()> {
     let begin = Instant::now();
     // Declared before the members, so that their data is removed after they end.
     let folder = temporary("kvd-demo-")?;
-    let mut members = start(program, MEMBERS, folder.path(), false, |_, _| {})?;
+    let mut members = start(program, MEMBERS, folder.path(), false)?;
     let mut step = "bringing the cluster up";
     let done = tokio::select! {
         done = steps(&mut members, begin, &mut step) => done,

@@ -4,7 +4,7 @@
 //! with SIGKILL. Any program that can reach loopback can use the cluster, unless it is started with `--tls`.
 
 use std::fs::DirBuilder;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +13,9 @@ use anyhow::{Context, bail};
 use kvd_cluster::{Member, stop};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::local_cluster::{STOP_MAX, certificates, leader, start, temporary, wait_for};
+use crate::local_cluster::{
+    STOP_MAX, certificates, last_words, leader, start, temporary, wait_for,
+};
 use crate::{block_on, say};
 
 /// The largest number of members. More of them only make writes slower; etcd advises at most seven.
@@ -69,8 +71,8 @@ async fn keep_running(
             (folder.path().to_owned(), "removed at the end")
         }
     };
-    let mut members = start(program, flags.members.into(), &folder, flags.tls, print)?;
-    let data = format!("data in {}, {fate}", folder.display());
+    let mut members = start(program, flags.members.into(), &folder, flags.tls)?;
+    let data = format!("data and logs in {}, {fate}", folder.display());
     let variables = if flags.tls { certificates::variables(&folder) } else { String::new() };
     let done = tokio::select! {
         done = watch(&mut members, &data, &variables) => done,
@@ -87,16 +89,6 @@ fn lasting(path: &Path) -> io::Result<PathBuf> {
     path.canonicalize()
 }
 
-/// Prints a line of a member's log after the member's name, which is coloured on a terminal.
-fn print(name: &str, line: &str) {
-    if io::stdout().is_terminal() {
-        let colour = 31 + name.bytes().map(|letter| letter - b'a').sum::<u8>() % 6;
-        say(&format!("\x1b[{colour}m{name}\x1b[0m | {line}"));
-    } else {
-        say(&format!("{name} | {line}"));
-    }
-}
-
 /// Prints when the cluster is up and when a member ends. Returns only on an error, such as the end of the last member.
 async fn watch(members: &mut [Member], data: &str, variables: &str) -> anyhow::Result<()> {
     for member in &mut *members {
@@ -110,7 +102,7 @@ async fn watch(members: &mut [Member], data: &str, variables: &str) -> anyhow::R
             let member = running.remove(at);
             let (status, name) = (member.wait_end()?, member.name());
             if running.is_empty() {
-                bail!("member {name} ended: {status}");
+                bail!("member {name} ended: {status}; {}", last_words(member));
             }
             say(&format!("member {name} ended: {status}; {} are still running", running.len()));
         }
@@ -119,7 +111,7 @@ async fn watch(members: &mut [Member], data: &str, variables: &str) -> anyhow::R
 
 async fn announce(members: &[Member], data: &str, variables: &str) {
     let leader = leader(members).await;
-    let mut text = format!("\ncluster of {} members is up\n", members.len());
+    let mut text = format!("cluster of {} members is up\n", members.len());
     for (number, member) in members.iter().enumerate() {
         let role = if leader == Some(number) { "  leader" } else { "" };
         text.push_str(&format!("  {}  {}{role}\n", member.name(), member.client_url()));

@@ -36,13 +36,12 @@ pub(crate) fn temporary(prefix: &str) -> io::Result<TempDir> {
     tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir()
 }
 
-/// Starts members of `program`, named a, b, c…, with their data in `folder`. With `tls`, all connections are encrypted.
+/// Starts members of `program`, named a, b, c…, with their data and their logs in `folder`. With `tls`, all connections are encrypted.
 pub(crate) fn start(
     program: &Path,
     count: usize,
     folder: &Path,
     tls: bool,
-    on_line: fn(&str, &str),
 ) -> anyhow::Result<Vec<Member>> {
     let is_known = folder.join(ADDRESSES).exists();
     let ports = ports(folder, count)?;
@@ -59,7 +58,7 @@ pub(crate) fn start(
         let data_dir = folder.join(format!("{name}.kvd"));
         let (client, peer) = (url(ports[0]), url(ports[1]));
         let mut plan = Plan::new(Command::new(program), name.into(), data_dir, client, peer);
-        plan.on_line = on_line;
+        plan.log_file = Some(folder.join(format!("{name}.log")));
         // Overrides a token from the environment.
         plan.arguments.push("--initial-cluster-token=kvd-local".to_owned());
         if tls {
@@ -105,12 +104,17 @@ pub(crate) async fn wait_for(member: &mut Member) -> anyhow::Result<()> {
         let Err(error) = client.with_timeout(ATTEMPT_MAX).get("kvd").await else { return Ok(()) };
         if member.has_ended() {
             let status = member.wait_end()?;
-            bail!("member {} ended: {status}", member.name());
+            bail!("member {} ended: {status}; {}", member.name(), last_words(member));
         }
         let (name, waited) = (member.name(), begin.elapsed());
         ensure!(waited < ANSWER_MAX, "member {name} did not respond in {waited:?}: {error}");
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// The last line in the log of a member that has ended. A temporary log is gone before its user can read it.
+pub(crate) fn last_words(member: &Member) -> String {
+    format!("its log ends with: {}", member.log().pop().unwrap_or_default())
 }
 
 /// The number of the running member that reports itself as the leader, if there is one.
@@ -150,7 +154,7 @@ mod tests {
         let program = kvd_kit::programs::kvd().unwrap();
         let folder = tempfile::tempdir().unwrap();
         for is_first in [true, false] {
-            let mut members = start(&program, 3, folder.path(), false, |_, _| {}).unwrap();
+            let mut members = start(&program, 3, folder.path(), false).unwrap();
             wait_for(&mut members[2]).await.unwrap();
             let client = client(&members).unwrap();
             if is_first {
