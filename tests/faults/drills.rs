@@ -39,6 +39,15 @@ fn a_lost_quorum() -> Result<()> {
 }
 
 #[test]
+fn a_pause_of_all_members_leaves_a_trace() -> Result<()> {
+    let (cluster, operator) = start(1, &[])?;
+    cluster.members()[0].pause()?;
+    wait::let_pass(std::time::Duration::from_secs(3));
+    cluster.members()[0].resume()?;
+    operator.until_sound(&["m0 was frozen"])
+}
+
+#[test]
 fn a_used_up_quota() -> Result<()> {
     let (_cluster, operator) = start(1, &["--quota-backend-bytes=4000000".to_owned()])?;
     operator.run("while head -c 500000 /dev/urandom | base64 | kvctl put large; do :; done")?;

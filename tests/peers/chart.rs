@@ -81,6 +81,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("backup: {to: \"file:///elsewhere\", volumeClaim: a}", "must be in file:///backup/"),
     ("backup: {to: \"file:///backup/a\"}", "name its claim in backup.volumeClaim"),
     ("restore: {from: 's3://a'}\nconfig: {initialClusterState: existing}", "founds a cluster"),
+    ("restore: {from: 's3://a'}\nbackup: {to: 's3://a/'}", "set restore.history"),
     ("restore: {at: '7'}", "need the location"),
     ("restore: {from: /backup/a.db}", "backup.volumeClaim"),
     ("backup: {every: 1h}", "backup.to is empty"),

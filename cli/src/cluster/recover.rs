@@ -11,6 +11,7 @@ use kvd_core::ids::{Index, MemberId};
 use kvd_inspect::doctor::{answering, best_survivor, lost_quorum, refusal};
 use kvd_inspect::metrics::{label, value};
 use kvd_inspect::survey::{Row, View, name};
+use kvd_inspect::{address, shell};
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
@@ -41,6 +42,9 @@ pub(super) struct Recover {
     /// Also compare the scheduled backups in this location
     #[arg(long, value_name = "URL")]
     backups: Option<PathBuf>,
+    /// Continue although the cluster's scheduled backups may have later writes
+    #[arg(long, conflicts_with = "backups")]
+    without_backups: bool,
     /// Confirm that the silent members are stopped, and will stay stopped
     #[arg(long)]
     yes: bool,
@@ -64,12 +68,18 @@ impl Recover {
             text += &format!("The newest backup ends with revision {revision}, at {time}.\n");
             if revision > best.revision {
                 let advice = "nothing was changed: the backup has more than any survivor. See \"Restoring a whole cluster\" in \
-                              recover.md; to give up its later writes instead, leave out --backups";
+                              recover.md; to give up its later writes instead, use --without-backups";
                 return Ok(Outcome::failed(text.into(), Failure::error(advice)));
             }
         }
+        let has_backups = answering(&view).any(|(_, state)| state.backups.is_some());
+        if has_backups && self.backups.is_none() && !self.without_backups {
+            let advice = "nothing was changed: this cluster writes backups, which may have later writes. Add --backups with \
+                          the value of its --backup-to, or --without-backups";
+            return Ok(Outcome::failed(text.into(), Failure::error(advice)));
+        }
         let Some(data_dir) = &self.data_dir else {
-            return Ok(Outcome::printed(text + &steps(&view, &best)));
+            return Ok(Outcome::printed(text + &self.steps(global, &best)));
         };
         text.lines().for_each(note);
         if !self.yes && !has_person() {
@@ -82,7 +92,19 @@ impl Recover {
         {
             return Err(Failure::error("nothing was changed"));
         }
-        request(data_dir, &best).await?;
+        if !request(data_dir, &best).await? {
+            let now = View::new(None, &Reader::new(global)?.read().await);
+            let reason = match choose(&now) {
+                Err(changed) => return Err(changed),
+                Ok(now) if (now.id, now.last_index) != (best.id, best.last_index) => {
+                    "the survivors have changed meanwhile; repeat the command".to_owned()
+                }
+                Ok(_) => {
+                    format!("{} is not the data directory of {}", data_dir.display(), best.name)
+                }
+            };
+            return Err(Failure::error(format!("nothing was changed: {reason}")));
+        }
         note(&format!("{} restarts", best.name));
         until_alone(global, &best).await?;
         Ok(Outcome::printed(format!(
@@ -178,24 +200,34 @@ async fn newest_backup(location: &Path) -> Result<(i64, SystemTime), Failure> {
     Ok((span.last_revision.unwrap_or(span.revision), span.to))
 }
 
-fn steps(view: &View, Best { id, name, .. }: &Best) -> String {
-    // Without a login, members are known only by their ids.
-    let pod = if view.rows.iter().any(|row| row.id == *id && row.name.is_empty()) {
-        "ITS-POD"
-    } else {
-        name
-    };
-    format!(
-        "To continue with {name}, make sure that the silent members stay stopped. Then run on its host, with the same endpoints:
-  systemd: kvctl cluster recover --data-dir=/var/lib/kvd
-  kubeadm: kvctl cluster recover --data-dir=/var/lib/etcd
-  Helm:    kubectl exec -it {pod} -- kvctl cluster recover --data-dir=/var/lib/kvd/data
+impl Recover {
+    /// The commands that act, with the flags of this one.
+    fn steps(&self, global: &Global, Best { name, endpoint, .. }: &Best) -> String {
+        let word = |text: &str| shell::word(text.as_bytes());
+        let backups = match &self.backups {
+            Some(location) => format!(" --backups={}", word(&location.to_string_lossy())),
+            None => if self.without_backups { " --without-backups" } else { "" }.to_owned(),
+        };
+        let recover = format!(
+            "kvctl cluster recover --endpoints={}{backups}",
+            word(&global.options.endpoints.join(","))
+        );
+        // The chart's members are named after their pods, and so are their hosts.
+        let host = address::host(endpoint);
+        let pod =
+            word(host.split_once('.').filter(|_| host.contains(".svc")).map_or(name, |it| it.0));
+        format!(
+            "To continue with {name}, make sure that the silent members stay stopped. Then run on its host, with the same certificates:
+  systemd: {recover} --data-dir=/var/lib/kvd
+  kubeadm: {recover} --data-dir=/var/lib/etcd
+  Helm:    kubectl exec -it {pod} -- {recover} --data-dir=/var/lib/kvd/data
 "
-    )
+        )
+    }
 }
 
-/// Leaves the request in the data directory until the member has taken it.
-async fn request(data_dir: &Path, best: &Best) -> Result<(), Failure> {
+/// Leaves the request in the data directory for its life, and returns whether the member has taken it.
+async fn request(data_dir: &Path, best: &Best) -> Result<bool, Failure> {
     let file = recovery_request(data_dir, MemberId(best.id), Index(best.last_index));
     let failed = |error| Failure::error(format!("{}: {error}", file.display()));
     File::create(&file).map_err(failed)?;
@@ -204,13 +236,9 @@ async fn request(data_dir: &Path, best: &Best) -> Result<(), Failure> {
         sleep(POLL).await;
     }
     match fs::remove_file(&file) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(failed(error)),
-        Ok(()) => Err(Failure::error(format!(
-            "nothing was changed: {} is not the data directory of {}, or that member has ended or has a leader again",
-            data_dir.display(),
-            best.name
-        ))),
+        Ok(()) => Ok(false),
     }
 }
 

@@ -114,3 +114,25 @@ fn the_doctor_needs_no_quorum_with_users_on() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_backup_with_later_writes_is_not_given_up_unseen() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let location = format!("file://{}", folder.path().display());
+    let mut cluster =
+        Cluster::start_in_memory(&crate::server()?, 3, &[format!("--backup-to={location}")])?;
+    let urls = cluster.endpoints();
+    cluster.member(2).kill()?;
+    wait::ok("a write", || run(&urls[..2], "put late write"))?;
+    let restored = folder.path().join("restored");
+    let restore = format!("snapshot restore {location} --at=2 --data-dir={}", restored.display());
+    wait::ok("the backup has it", || run(&urls, &restore))?;
+    (0..2).try_for_each(|member| cluster.member(member).kill())?;
+    cluster.member(2).spawn()?;
+
+    let recover =
+        format!("cluster recover --yes --data-dir={}", cluster.members()[2].data_dir().display());
+    refuses(&urls[2..], &recover, "Add --backups")?;
+    refuses(&urls[2..], &format!("{recover} --backups={location}"), "the backup has more")?;
+    run(&urls[2..], &format!("{recover} --without-backups")).map(drop)
+}

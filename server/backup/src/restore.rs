@@ -67,14 +67,21 @@ impl Restore {
         member_flags(self)?.wal_dir.as_deref().map_or(Ok(()), check_empty)
     }
 
-    /// Whether the data directory already belongs to the member and the cluster that this restore would create.
+    /// Whether the data directory already belongs to the member and the cluster that this restore would create. Any other
+    /// member in it is an error.
     pub fn is_done(&self) -> anyhow::Result<bool> {
         let config = member_flags(self)?;
         let data_dir = self.data_dir.as_ref().unwrap_or(&config.data_dir);
         let found = data_dir.exists().then(|| Stopped::find(data_dir)).transpose();
         let found = found.with_context(|| data_dir.display().to_string())?;
         let owner = found.and_then(|found| found.identity);
-        Ok(owner.is_some_and(|it| (it.cluster, it.member) == ids(&config)))
+        let is_other = owner.is_some_and(|it| (it.cluster, it.member) != ids(&config));
+        ensure!(
+            !is_other,
+            "{} has the data of another member: nothing was restored",
+            data_dir.display()
+        );
+        Ok(owner.is_some())
     }
 }
 

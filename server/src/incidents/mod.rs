@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use kvd_proto::peer;
 use kvd_telemetry::accounts::{micros, wall_clock_ms};
 use prost::Message as _;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 pub(crate) use self::record::merge;
 use self::record::{Fault, Record};
@@ -47,6 +48,7 @@ pub struct Incidents {
     open: Mutex<Option<Open>>,
     /// Held while the file is written, so that an older record cannot replace a newer one.
     writing: Mutex<()>,
+    has_warned: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -60,8 +62,15 @@ impl Incidents {
     /// Continues the record in a data directory that this process has locked. `broken` says why its state is unusable.
     pub(crate) fn open(&self, data_dir: &Path, own: MemberId, broken: Option<&str>) {
         let (path, now_ms) = (data_dir.join(FILE), wall_clock_ms());
-        let earlier = read(&path).map(|earlier| Record::resume(earlier, own.0, now_ms));
-        let mut record = earlier.unwrap_or_default();
+        let mut record = match read(&path) {
+            Ok(earlier) => Record::resume(earlier, own.0, now_ms),
+            Err(error) => {
+                if error.kind() != io::ErrorKind::NotFound {
+                    tracing::warn!(%error, file = FILE, "the record of incidents cannot be read, so a new one begins");
+                }
+                Record::default()
+            }
+        };
         if let Some(reason) = broken {
             let detail = short(&format!("it began to rebuild its state ({reason})"));
             record.happened(Fault::new(Kind::Repair, own.0, &detail), now_ms);
@@ -76,20 +85,24 @@ impl Incidents {
 
     /// Observes the member until the future is dropped.
     pub(crate) async fn observe(self: Arc<Self>, node: Arc<Node>) {
-        let (mut observer, mut saved_ms) = (Observer::default(), None);
+        let (mut observer, mut saved_ms, mut overslept) =
+            (Observer::default(), None, Duration::ZERO);
         loop {
             let (status, now_ms) = (node.status(), wall_clock_ms());
-            let (faults, repair) = (observer.faults(&node, &status), observer.repair(&status));
+            let (faults, events) =
+                (observer.faults(&node, &status), observer.events(&status, overslept));
             if let Some(Open { record, .. }) = &mut *lock(&self.open) {
-                let has_changed = record.observe(faults, now_ms) || repair.is_some();
-                repair.into_iter().for_each(|repair| record.happened(repair, now_ms));
+                let has_changed = record.observe(faults, now_ms) || !events.is_empty();
+                events.into_iter().for_each(|event| record.happened(event, now_ms));
                 saved_ms = saved_ms.filter(|saved| !has_changed && !record.has_outgrown(*saved));
             }
             // A stalled disk delays the next observation by one interval at most.
             if saved_ms.is_none() && self.writing.try_lock().is_ok() {
                 saved_ms = self.save(POLL).await.then_some(now_ms);
             }
-            sleep(POLL).await;
+            let due = Instant::now() + POLL;
+            sleep_until(due).await;
+            overslept = due.elapsed();
         }
     }
 
@@ -109,7 +122,9 @@ impl Incidents {
         let incidents = Arc::clone(self);
         match timeout(limit, spawn_blocking(move || incidents.write())).await {
             Ok(Ok(Err(error))) => {
-                tracing::debug!(%error, "the record of incidents was not written");
+                if !self.has_warned.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(%error, file = FILE, "the record of incidents cannot be written");
+                }
                 false
             }
             written => matches!(written, Ok(Ok(_))),
@@ -126,11 +141,10 @@ impl Incidents {
     }
 }
 
-/// `None` if there is no record, or if it is damaged.
-fn read(path: &Path) -> Option<peer::Incidents> {
+fn read(path: &Path) -> io::Result<peer::Incidents> {
     let mut bytes = Vec::new();
-    File::open(path).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    peer::Incidents::decode(&bytes[..]).ok()
+    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(peer::Incidents::decode(&bytes[..])?)
 }
 
 fn short(text: &str) -> String {
@@ -175,10 +189,15 @@ impl Observer {
         faults
     }
 
-    fn repair(&mut self, status: &Status) -> Option<Fault> {
+    /// The incidents that have begun and ended since the last observation, which was due `overslept` ago.
+    fn events(&mut self, status: &Status, overslept: Duration) -> Vec<Fault> {
+        let own = status.header.member_id.0;
         let before = std::mem::replace(&mut self.repaired_blocks, status.repaired_blocks);
-        let (own, detail) = (status.header.member_id.0, "it replaced damaged values");
-        (status.repaired_blocks > before).then(|| Fault::new(Kind::Repair, own, detail))
+        let repair = Fault::new(Kind::Repair, own, "it replaced damaged values");
+        // If all members are frozen together, no other one sees it.
+        let pause = Fault { age_ms: micros(overslept) / 1000, ..Fault::new(Kind::Pause, own, "") };
+        let all = [(status.repaired_blocks > before, repair), (overslept > POLL, pause)];
+        all.into_iter().filter_map(|(has_happened, event)| has_happened.then_some(event)).collect()
     }
 }
 

@@ -79,7 +79,7 @@ impl Record {
         has_changed
     }
 
-    /// Notes something that has no duration.
+    /// Notes something that is over already.
     pub(super) fn happened(&mut self, fault: Fault, now_ms: u64) {
         self.add(fault, now_ms, false);
     }
@@ -152,7 +152,8 @@ pub(crate) fn merge(records: impl IntoIterator<Item = (u64, Incidents)>) -> Vec<
         let near = |one: u64, other: u64| one.abs_diff(other) <= 2 * TOLERANCE_MS;
         silence.kind() == Kind::Unreachable
             && merged.iter().any(|stop| {
-                (stop.kind(), &stop.members) == (Kind::Down, &silence.members)
+                matches!(stop.kind(), Kind::Down | Kind::Pause)
+                    && stop.members == silence.members
                     && near(stop.begun_ms, silence.begun_ms)
                     && near(stop.ended_ms, silence.ended_ms)
             })

@@ -1,6 +1,7 @@
 //! Findings about the backups that the cluster writes by itself.
 
 use super::{Finding, advice, problem};
+use crate::shell;
 use crate::survey::{Row, View, name};
 
 /// How far the backup may be behind. It is normally ten seconds.
@@ -25,7 +26,10 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
     };
     let Some(Some(backups)) = backups(leader) else { return findings };
     let log = format!("search the log of {} for \"backup failed\"", name(leader));
-    let meanwhile = "until that is mended, save snapshots with `kvctl snapshot save backup.db`";
+    let endpoint = shell::word(leader.endpoint.as_bytes());
+    let meanwhile = format!(
+        "until that is mended, save snapshots with `kvctl snapshot save backup.db --endpoints={endpoint}`"
+    );
     findings.extend(backups.failing.iter().map(|step| match *step {
         "cleanup" => advice("outdated backups cannot be deleted".to_owned(), &log),
         step => problem(format!("the {step} of the backup fails"), format!("{log}; {meanwhile}")),

@@ -53,13 +53,17 @@ fn phrase(survey: &SurveyReply, incident: &Incident) -> Option<String> {
     let mut names = Vec::from_iter(incident.members.iter().map(name));
     names.sort();
     let (who, detail) = (names.join(", "), text::key(incident.detail.as_bytes()));
-    let lasted = span(incident.ended_ms.saturating_sub(incident.begun_ms));
+    let lasted = match incident.ended_ms.saturating_sub(incident.begun_ms) {
+        ..1000 => "less than 1 s".to_owned(),
+        lasted_ms => span(lasted_ms),
+    };
     let time = format!("for {lasted}{}", if incident.is_ongoing { " so far" } else { "" });
     Some(match incident.kind() {
         Kind::Unknown => return None,
         Kind::Down => format!("{who} was down {time}: {detail}"),
         Kind::Crash => format!("{who} started again after a crash, a kill or a power cut"),
         Kind::Unreachable => format!("{who} was unreachable {time}"),
+        Kind::Pause => format!("{who} was frozen, or had no CPU time, {time}"),
         Kind::NoLeader => format!("{who} had no leader {time}"),
         Kind::NoQuorum => format!("{who} had no quorum {time}"),
         Kind::Sick => {

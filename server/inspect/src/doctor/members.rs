@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::outage::{diagnosis, silent};
+use super::outage::{answering, diagnosis, silent};
 use super::{Finding, advice, problem};
 use crate::survey::{Row, State, View, name};
 use crate::text::{self, size};
@@ -30,6 +30,7 @@ pub fn findings(view: &View, refused: &[(&str, &str)]) -> Vec<Finding> {
     findings.extend(unexplained().filter_map(|row| silent(view, row, refused)));
     findings.extend(super::leadership::findings(view));
     findings.extend(alarms(view));
+    findings.extend(expiring_certificates(view));
     findings.extend(peer_ports(view));
     findings.extend(weak_certificates(view));
     // Without a leader, what members say about the rest is out of date.
@@ -111,6 +112,18 @@ fn peer_ports(view: &View) -> impl Iterator<Item = Finding> {
         )
     });
     open.into_iter().chain(shared)
+}
+
+/// An expired one can be the reason why no member leads, or why one is cut off.
+fn expiring_certificates(view: &View) -> impl Iterator<Item = Finding> {
+    answering(view).filter_map(|(row, state)| {
+        let left = state.certificate_seconds.filter(|left| *left < CERTIFICATE_SECONDS_MIN)?;
+        let what = match (name(row), left / DAY_SECONDS) {
+            (name, days) if days <= 0.0 => format!("a certificate of {name} has expired"),
+            (name, days) => format!("a certificate of {name} expires in {days:.0} days"),
+        };
+        Some(problem(what, ROTATION))
+    })
 }
 
 /// Certificates that members accept with a warning. Each is named once, however many members see it.
@@ -251,15 +264,6 @@ fn of_member(view: &View, row: &Row, state: &State) -> Vec<Finding> {
                 seconds * 1000.0
             ),
             "use a disk that nothing else writes to; less than 10 ms is good",
-        ));
-    }
-    if let Some(left) = state.certificate_seconds.filter(|left| *left < CERTIFICATE_SECONDS_MIN) {
-        findings.push(problem(
-            match left / DAY_SECONDS {
-                days if days < 0.0 => format!("a certificate of {name} has expired"),
-                days => format!("a certificate of {name} expires in {days:.0} days"),
-            },
-            ROTATION,
         ));
     }
     findings
@@ -417,6 +421,15 @@ mod tests {
     }
 
     #[test]
+    fn expired_certificates_explain_that_no_member_leads() {
+        let mut view = View { leader: None, ..healthy() };
+        view.rows[0].state = Ok(State { certificate_seconds: Some(-5.0), ..state() });
+        let [diagnosis, expired] = findings(&view, &[]).try_into().unwrap();
+        assert!(diagnosis.remedy.contains("certificate"), "{diagnosis:?}");
+        assert_eq!(expired.what, "a certificate of m1 has expired");
+    }
+
+    #[test]
     fn members_that_refuse_a_login_may_be_a_quorum() {
         let mut view = View { leader: None, ..healthy() };
         for row in &mut view.rows[1..] {
@@ -469,10 +482,10 @@ mod tests {
         let mut view = healthy();
         view.rows[0].state = Ok(sick);
         let expected = [
+            "a certificate of m1 expires in 2 days",
             "m1 is 10001 log entries behind the leader",
             "the database of m1 fills 90 % of its quota: 90 B",
             "the disk of m1 is nearly full",
-            "a certificate of m1 expires in 2 days",
             "members run different versions: 3.5.0, 3.6.0",
             "m3 answers the leader after 80 ms on average",
             "a sync takes up to 100 ms on m1, and each write waits for one",

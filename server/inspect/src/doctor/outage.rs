@@ -56,10 +56,15 @@ pub(super) fn diagnosis(view: &View) -> Vec<Finding> {
             });
             return lone.collect();
         }
-        return vec![problem(
-            "no member leads, so writes wait".to_owned(),
-            "check the members' disks, and the network between them; a quorum of them must run and be healthy",
-        )];
+        let has_expired =
+            answering(view).any(|(_, it)| it.certificate_seconds.is_some_and(|left| left <= 0.0));
+        let remedy = match has_expired {
+            true => "renew the expired certificates below: members refuse each other without them",
+            false => {
+                "check the members' disks, the network between them, and their logs for refused certificates; a quorum of them must run and be healthy"
+            }
+        };
+        return vec![problem("no member leads, so writes wait".to_owned(), remedy)];
     };
     let how = match best_survivor(view) {
         Some((_, State { last_entry: Some(_), .. })) => "run `kvctl cluster recover`".to_owned(),

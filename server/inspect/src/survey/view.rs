@@ -13,7 +13,7 @@ pub const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 /// The state of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// The leader, according to the member with the newest term.
+    /// The leader, according to the member with the newest term, or else to a quorum.
     pub leader: Option<u64>,
     /// The newest term.
     pub term: u64,
@@ -109,9 +109,16 @@ impl View {
     #[must_use]
     pub fn new(before: Option<&Reading>, now: &Reading) -> Self {
         let answers = || now.iter().filter_map(|seen| Some((seen, seen.answer.as_ref().ok()?)));
-        // After an election, only the members that know the new term know the leader.
-        let newest = answers().map(|(_, answer)| &answer.status).max_by_key(|it| it.raft_term);
+        // After an election, only the members that know the new term know the leader. But a member that is cut off may
+        // have the newest term, and says nothing about the quorum.
+        let statuses = || answers().map(|(_, answer)| &answer.status);
+        let newest = statuses().max_by_key(|it| (it.raft_term, it.leader != 0));
+        let voters = now.iter().filter(|seen| !seen.is_learner).count();
+        let has_quorum =
+            |leader: &u64| 2 * statuses().filter(|it| it.leader == *leader).count() > voters;
+        let mut named = statuses().map(|status| status.leader).filter(|leader| *leader != 0);
         let leader = newest.map(|status| status.leader).filter(|leader| *leader != 0);
+        let leader = leader.or_else(|| named.find(has_quorum));
         let leading = answers().find(|(seen, _)| Some(seen.id) == leader);
         let last = leading.map(|(_, answer)| answer.status.raft_index);
         let figures = answers().filter_map(|(_, answer)| answer.figures.as_ref());
@@ -217,11 +224,11 @@ impl Alarm {
     }
 }
 
-/// The name of a member, or else its id or its address.
+/// The name of a member, or else its address or its id.
 #[must_use]
 pub fn name(row: &Row) -> String {
     match (row.name.as_str(), row.id) {
-        ("", 0) => text::key(row.endpoint.as_bytes()),
+        ("", _) if !row.endpoint.is_empty() => text::key(row.endpoint.as_bytes()),
         ("", id) => format!("{id:x}"),
         (name, _) => text::key(name.as_bytes()),
     }
@@ -270,6 +277,23 @@ mod tests {
         assert_eq!((&*follower.endpoint, &*follower.host), ("https://balancer/m2", "::2"));
         assert_eq!(follower.state.unwrap().behind, Some(2));
         assert_eq!(silent.state.unwrap_err(), "gone");
+    }
+
+    #[test]
+    fn a_member_that_is_cut_off_hides_no_leader() {
+        for term in [2, 9] {
+            let status =
+                |leader, raft_term| StatusResponse { leader, raft_term, ..Default::default() };
+            let members = vec![
+                survey(1, status(1, 2), ""),
+                survey(2, status(1, 2), ""),
+                survey(3, status(0, term), ""),
+            ];
+            assert_eq!(
+                View::of_survey(&SurveyReply { members, ..SurveyReply::default() }).leader,
+                Some(1)
+            );
+        }
     }
 
     #[test]

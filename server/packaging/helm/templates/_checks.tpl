@@ -47,6 +47,9 @@
 {{- if and .from (ne $.Values.config.initialClusterState "new") -}}
 {{- fail "restore.from founds a cluster: set it to \"\" together with config.initialClusterState \"existing\", or a replaced volume would get the old backup" -}}
 {{- end -}}
+{{- if and .from (not .history) (eq (trimSuffix "/" .from) (trimSuffix "/" $.Values.backup.to)) -}}
+{{- fail "restore.from is also backup.to, so a pod that starts late would find the new cluster's backup too: set restore.history to the id that `kvctl snapshot list` shows" -}}
+{{- end -}}
 {{- if and (or .at .history) (not (contains "://" .from)) -}}
 {{- fail "restore.at and restore.history need the location of scheduled backups in restore.from" -}}
 {{- end -}}

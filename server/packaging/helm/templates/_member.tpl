@@ -155,6 +155,11 @@ token, so it fails on a volume with any other data. */}}
     {{- if and .Values.backup.keySecret (contains "://" $restore.from) }}
     - --backup-key-file=/etc/kvd/backup/backup.key
     {{- end }}
+    {{- range .Values.config.flags }}
+    {{- if hasPrefix "--wal-dir=" . }}
+    - {{ toJson . }}
+    {{- end }}
+    {{- end }}
     - --once
     - --name=$(POD_NAME)
     - --data-dir=/var/lib/kvd/data
