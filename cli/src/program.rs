@@ -6,7 +6,7 @@ mod reference;
 
 use std::ffi::OsString;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 
 use crate::command::{Entry, Family, Invocation};
@@ -54,6 +54,14 @@ pub(crate) fn run(called: Name, arguments: &[OsString]) -> Result<Outcome, Failu
         Ok(matches) => matches,
         Err(error) if is_help(&error) => return Ok(Outcome::printed(error.to_string())),
         Err(error) => {
+            if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
+                && words.first().is_none_or(|first| parser.find_subcommand(first).is_none())
+                && let Some(meant) = abbreviations::synonym(word)
+            {
+                return Err(Failure::error(format!(
+                    "unrecognized subcommand '{word}'; use `kvctl {meant}`"
+                )));
+            }
             return Err(Failure::from_syntax(&abbreviations::suggest_harmless(error, &parser)));
         }
     };
@@ -131,6 +139,17 @@ mod tests {
             listed.extend(names.map(|name| (subject.to_owned(), name.to_owned())));
         }
         listed
+    }
+
+    #[test]
+    fn a_common_word_leads_to_its_command() {
+        let told = |line: &str| {
+            let words = Vec::from_iter(line.split(' ').map(OsString::from));
+            run(Name::Kvctl, &words).err().unwrap().text
+        };
+        assert!(told("kvctl delete a").ends_with("use `kvctl del`"));
+        assert!(told("kvctl --endpoints=a:1 status").ends_with("use `kvctl endpoint status`"));
+        assert!(!told("kvctl member delete a").contains("kvctl del"));
     }
 
     #[test]

@@ -1,42 +1,27 @@
-// Makes server/docs/console.png: the load screen after two minutes of a synthetic load.
+// Makes server/docs/console.png: the load screen behind a real kube-apiserver, after a controller has begun to misbehave.
 //
 //   node tests/browser/picture.js URL     with the console's address that a new `kvd dev` prints
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { controller, populate, rewriting, startApiServer } from "./apiserver.js";
 import { browse, open } from "./browser.js";
-import { base64, call } from "./gateway.js";
 
-const url = new URL(process.argv[2]).href;
-let isDone = false;
+const url = new URL(process.argv[2]);
+const api = await startApiServer([url.origin]);
+await populate(api, 200);
+const leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+for (let node = 0; node < 20; node++) await api("POST", leases, { metadata: { name: `node-${node}` } }, "kubelet");
 
-/**
- * Sends requests from a loopback address of its own, at a rate that swings.
- * @param {number} number the last part of that address
- * @param {string} kind of Kubernetes' objects
- * @param {number} rate requests a second
- * @param {number} [bytes] of each value; without it, the client lists
- */
-async function client(number, kind, rate, bytes) {
-  for (let count = 0; !isDone; count++) {
-    const fields = bytes
-      ? { key: base64(`/registry/${kind}/default/${count % 100}`), value: base64("x".repeat(bytes)) }
-      : { key: base64(`/registry/${kind}/`), range_end: base64(`/registry/${kind}0`) };
-    await call(url, bytes ? "kv/put" : "kv/range", fields, `127.0.1.${number}`);
-    await sleep(1000 / rate / (1 + 0.7 * Math.sin(performance.now() / 12_000 + number)));
-  }
-}
-
-await browse(url, async (page) => {
-  client(11, "pods", 8, 3000);
-  client(12, "leases", 12, 400);
-  client(13, "events", 6, 800);
-  client(14, "minions", 2, 6000);
-  client(15, "configmaps", 0.5, 2000);
-  client(16, "deployments", 1, 3000);
+await browse(url.href, async (page) => {
+  const renewal = () => ({ spec: { renewTime: new Date().toISOString().replace("Z", "000Z") } });
+  const stops = [
+    controller(2, (count) => api("PATCH", `${leases}/node-${count % 20}`, renewal(), "kubelet")),
+    controller(1, (count) => api("PATCH", `/api/v1/namespaces/team-${count % 10}/secrets/app-1`, { stringData: { at: `${count}` } }, "cert-manager")),
+  ];
   await sleep(72_000);
-  client(42, "pods", 3);
-  await sleep(48_000);
+  stops.push(controller(45, rewriting(api, "shop", "cart-state", "cart-operator")));
+  await sleep(42_000);
   await open(page, "load");
   await page.screenshot({ path: fileURLToPath(new URL("../../server/docs/console.png", import.meta.url)) });
-  isDone = true;
+  await Promise.all(stops.map((stop) => stop()));
 });

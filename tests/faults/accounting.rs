@@ -49,7 +49,7 @@ fn signed<T>(token: &str, message: T) -> Request<T> {
 }
 
 async fn load(channel: &Channel, token: &str, seconds: u32) -> Result<LoadReply, Status> {
-    let request = signed(token, LoadRequest { seconds, limit: 100 });
+    let request = signed(token, LoadRequest { seconds, limit: 100, at_ms: 0 });
     Ok(InsightClient::new(channel.clone()).load(request).await?.into_inner())
 }
 

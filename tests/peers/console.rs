@@ -22,6 +22,11 @@ fn each_screen_shows_what_happens() -> Result<()> {
 }
 
 #[test]
+fn a_controller_behind_kube_apiserver_is_named() -> Result<()> {
+    play("kubernetes")
+}
+
+#[test]
 fn pages_outlive_the_leader_and_the_quorum() -> Result<()> {
     play("failures")
 }

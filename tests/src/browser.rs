@@ -20,6 +20,8 @@ pub fn play(scene: &str, cluster: &Cluster, variables: &[(&str, PathBuf)]) -> Re
         .arg(json!({ "members": members, "kvctlPath": programs::kvctl()? }).to_string())
         .env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(","))
         .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
+        .env("PATH", programs::path_with([])?)
+        .envs(std::env::var_os("KVD_RUNS").map(|runs| ("KVD_RUNS", runs)))
         .envs(variables.iter().cloned())
         .output()?;
     eprint!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));

@@ -76,6 +76,7 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
             "kvd-console",
             "kvd-core",
             "kvd-etcd-files",
+            "kvd-inspect",
             "kvd-member",
             "kvd-net",
             "kvd-proto",

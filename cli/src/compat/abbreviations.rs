@@ -93,6 +93,23 @@ fn only<'a>(mut names: impl Iterator<Item = &'a str>, short: &str) -> Option<&'a
     names.all(|name| !name.starts_with(short)).then_some(found)
 }
 
+/// Words that other programs use, and the commands that they mean. Such a word is no typo, so its command may destroy.
+const SYNONYMS: [(&[&str], &str); 8] = [
+    (&["set", "add", "create", "write", "update"], "put"),
+    (&["delete", "rm", "remove", "unset"], "del"),
+    (&["read", "cat", "show"], "get"),
+    (&["list", "keys", "dir"], "ls"),
+    (&["status", "info"], "endpoint status"),
+    (&["health", "ping", "cluster-health"], "endpoint health"),
+    (&["backup", "dump", "save"], "snapshot save"),
+    (&["restore"], "snapshot restore"),
+];
+
+/// The command that a word means, if kvctl has no command with that name.
+pub(crate) fn synonym(word: &str) -> Option<&'static str> {
+    SYNONYMS.iter().find(|(words, _)| words.contains(&word)).map(|(_, command)| *command)
+}
+
 /// Leaves only full names of harmless commands among the suggestions of an error.
 pub(crate) fn suggest_harmless(mut error: Error, program: &Command) -> Error {
     if let Some(suggested) = error.remove(ContextKind::SuggestedSubcommand) {

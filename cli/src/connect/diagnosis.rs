@@ -142,7 +142,7 @@ pub(crate) async fn certificate_remedy(
         Cause::Expired | Cause::NotYetValid | Cause::Revoked | Cause::BadCertificate => ROTATION,
         Cause::NoCertificate => "it needs a client certificate: add --cert and --key",
         Cause::RefusedByOther => {
-            "it refuses the certificate in --cert; `kvctl tls inspect` with that file shows its dates and its CA"
+            "it refuses the certificate in --cert; `kvctl tls inspect` with that file shows its dates and its CA. Renew it with the tool that made it"
         }
         Cause::UnknownAuthority => "name the CA of its certificate with --cacert",
         Cause::WrongName => {

@@ -10,16 +10,18 @@ use kvd_client::proto::etcdserverpb::RangeRequest;
 use kvd_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvd_client::{FROM_KEY, prefix_range};
 
+use super::objects::Objects;
 use super::replies::Reply;
 use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::compat::quote::quote;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::{self, Format, MESSAGE_FORMATS, Outcome};
+use crate::output::{self, Format, MESSAGE_FORMATS, Outcome, terminal};
 
 const EXAMPLES: &str = "\
 Examples:
   kvctl get --prefix /config/
+  kvctl get --prefix /registry/pods/default/ --yaml
   kvctl put /config/color blue && kvctl get --raw /config/color > color.txt
   kvctl get --prefix /config/ -o json | jq -r '.kvs[].key'";
 
@@ -78,6 +80,8 @@ pub(crate) struct Get {
     /// Let the server send the keys in chunks, so that neither end holds all of them in memory
     #[arg(long)]
     stream: bool,
+    #[command(flatten)]
+    objects: Objects,
 }
 
 impl Run for Get {
@@ -88,6 +92,9 @@ impl Run for Get {
         let request = self.request()?;
         if global.called.is_etcds() {
             self.check_bounds()?;
+        }
+        if self.objects.yaml {
+            return self.write_objects(request, global).await;
         }
         if self.raw {
             return self.write_raw(request, global).await;
@@ -109,6 +116,25 @@ impl Run for Get {
 }
 
 impl Get {
+    /// One YAML document for each key.
+    async fn write_objects(
+        self,
+        request: RangeRequest,
+        global: &Global,
+    ) -> Result<Outcome, Failure> {
+        self.objects.check(global)?;
+        if self.raw || self.keys_only || self.count_only || self.stream {
+            return Err(Failure::bad_args(
+                "--yaml excludes --raw, --keys-only, --count-only and --stream",
+            ));
+        }
+        for kv in global.client()?.range(request).await?.kvs {
+            let head = format!("---\n# {}, revision {}\n", terminal::key(&kv.key), kv.mod_revision);
+            output::now(global.called, (head + &self.objects.document(&kv.value)).as_bytes())?;
+        }
+        Ok(Outcome::printed(""))
+    }
+
     /// Does not change the value for a terminal either, because the flag asks for its bytes.
     async fn write_raw(self, request: RangeRequest, global: &Global) -> Result<Outcome, Failure> {
         if self.keys.len() > 1 || !request.range_end.is_empty() {
@@ -146,6 +172,9 @@ impl Get {
     pub(super) fn operation(&self) -> Result<RangeRequest, Failure> {
         if self.raw {
             return Err(Failure::bad_args("a transaction prints no raw values"));
+        }
+        if self.objects.yaml {
+            return Err(Failure::bad_args("a transaction prints no YAML"));
         }
         self.request()
     }

@@ -11,6 +11,7 @@ use kvd_client::proto::mvccpb::event::EventType;
 use similar::TextDiff;
 
 use self::past::Past;
+use super::objects::Objects;
 use super::replies;
 use crate::command::{DryRun, Needs, Run, bytes_of};
 use crate::compat::quote::quote;
@@ -37,9 +38,11 @@ pub(crate) struct History {
     /// The key
     #[arg(value_name = "KEY")]
     key: OsString,
-    /// Show the lines that each revision changed, instead of whole values
+    /// Show the lines that each revision changed, instead of whole values; with --yaml, the fields
     #[arg(long)]
     diff: bool,
+    #[command(flatten)]
+    objects: Objects,
 }
 
 impl Run for History {
@@ -51,6 +54,7 @@ impl Run for History {
         if self.diff && global.printer.format == Format::Own {
             return Err(Failure::bad_args("--diff is for people, and has no JSON"));
         }
+        self.objects.check(global)?;
         let key = bytes_of(&self.key);
         let mut past =
             Past::of(&global.client()?, key.clone(), global.options.request_timeout).await?;
@@ -58,6 +62,17 @@ impl Run for History {
         while let Some(event) = past.next().await? {
             let printed = match global.printer.format {
                 Format::Own => replies::own_event(&event).into_bytes(),
+                _ if self.objects.yaml => {
+                    let text = match self.diff {
+                        true => self
+                            .objects
+                            .difference(previous.as_ref().and_then(stored), stored(&event)),
+                        false => {
+                            stored(&event).map(|it| self.objects.document(it)).unwrap_or_default()
+                        }
+                    };
+                    [title(&event), text.into_bytes()].concat()
+                }
                 _ if self.diff => [title(&event), difference(previous.as_ref(), &event)].concat(),
                 _ => [title(&event), value(global, &event)].concat(),
             };
@@ -70,6 +85,11 @@ impl Run for History {
         }
         Ok(outcome)
     }
+}
+
+/// The value after an event; `None` after a deletion.
+fn stored(event: &Event) -> Option<&[u8]> {
+    event.kv.as_ref().filter(|_| event.r#type() == EventType::Put).map(|kv| &kv.value[..])
 }
 
 fn title(event: &Event) -> Vec<u8> {

@@ -17,6 +17,7 @@ mod lease;
 mod lock;
 mod ls;
 mod moment;
+mod objects;
 pub(crate) mod put;
 mod replies;
 mod tree;

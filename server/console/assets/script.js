@@ -20,6 +20,11 @@ let isPaused = false;
 /** Ends the stream of live changes. @type {AbortController | undefined} */
 let changes;
 
+/** The column by which the viewer has sorted the table of a section. @type {Map<string, {column: number, sign: number}>} */
+const orders = new Map();
+/** The units that cells have, each in the smallest of its kind. @type {Record<string, number>} */
+const UNITS = { "": 1, "%": 1, B: 1, kB: 1e3, MB: 1e6, GB: 1e9, TB: 1e12, µs: 1, ms: 1e3, s: 1e6 };
+
 /** @param {string} id */
 const element = (id) => document.getElementById(id);
 const address = () => location.pathname + location.search;
@@ -82,6 +87,51 @@ function update(old, fresh) {
   }
 }
 
+/**
+ * The number in a cell; `NaN` if it has a name instead. An empty cell stands for zero.
+ * @param {string} text
+ */
+function amount(text) {
+  const [, less, digits = "", unit = ""] = /^(<?)([\d,.]+) ?(\S*)$/.exec(text.replace(/^–?$/, "0")) ?? [];
+  return Number(digits.replaceAll(",", "") || NaN) * (UNITS[unit] ?? NaN) * (less ? 0.5 : 1);
+}
+
+/**
+ * Makes the heads of a page's tables buttons, and sorts the rows as the viewer has chosen.
+ * @param {Document} page
+ */
+function sortTables(page) {
+  for (const table of page.querySelectorAll("table")) {
+    const [heads, body] = [table.rows[0], table.tBodies[0]];
+    if (!table.hasAttribute("data-sort") || !heads || !body) continue;
+    const order = orders.get(table.closest("section")?.id ?? "");
+    for (const head of heads.cells) {
+      if (!head.querySelector("button")) {
+        const button = Object.assign(page.createElement("button"), { type: "button", className: "sort" });
+        button.append(...head.childNodes);
+        head.append(button);
+      }
+      if (head.cellIndex === order?.column) head.setAttribute("aria-sort", order.sign > 0 ? "ascending" : "descending");
+      else head.removeAttribute("aria-sort");
+    }
+    if (!order) continue;
+    const text = (/** @type {HTMLTableRowElement} */ row) => row.cells[order.column]?.textContent?.trim() ?? "";
+    const rows = [...body.rows];
+    const isNumeric = rows.every((row) => !Number.isNaN(amount(text(row))));
+    rows.sort((one, other) => order.sign * (isNumeric ? amount(text(one)) - amount(text(other)) : text(one).localeCompare(text(other), "en", { numeric: true })));
+    body.replaceChildren(...rows);
+  }
+}
+
+/** @param {HTMLTableCellElement} head */
+function sortBy(head) {
+  const [section, column] = [head.closest("section")?.id ?? "", head.cellIndex];
+  const before = orders.get(section);
+  // The greatest numbers are the interesting ones.
+  orders.set(section, { column, sign: before?.column === column ? -before.sign : head.matches(".n") ? -1 : 1 });
+  sortTables(document);
+}
+
 /** Shows the page of the current address, or says how old the shown one is. */
 async function load() {
   clearTimeout(timer);
@@ -98,6 +148,7 @@ async function load() {
     }
     if (page.body.dataset.needs === "token") sessionStorage.removeItem("token");
     document.title = page.title;
+    sortTables(page);
     update(document.body, page.body);
     [shownAddress, shownAt] = [url, Date.now()];
     // The focused link has gone with its page.
@@ -212,11 +263,15 @@ async function visit(url) {
 }
 
 document.addEventListener("click", (event) => {
-  const target = event.target instanceof Element ? event.target.closest("a[href], button") : null;
+  const target = event.target instanceof Element ? event.target.closest("a[href], button, [data-at]") : null;
   const isPlain = !(event.ctrlKey || event.metaKey || event.shiftKey || event.altKey);
   if (target instanceof HTMLAnchorElement && !target.hash && isPlain) {
     event.preventDefault();
     visit(target.href);
+  } else if (target?.hasAttribute("data-at")) {
+    visit(`load?at=${target.getAttribute("data-at")}`);
+  } else if (target?.parentElement instanceof HTMLTableCellElement && target.matches(".sort")) {
+    sortBy(target.parentElement);
   } else if (target?.hasAttribute("data-copy")) {
     copy(target);
   } else if (target?.id === "pause") {
@@ -251,6 +306,7 @@ takeKey();
 document.documentElement.classList.toggle("resuming", Object.keys(credentials()).length > 0);
 document.addEventListener("DOMContentLoaded", () => {
   shownAddress = address();
+  sortTables(document);
   // The browser has asked without credentials.
   if (Object.keys(credentials()).length > 0) load();
   else goOn(Number(document.body.dataset.refresh));

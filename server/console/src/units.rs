@@ -6,15 +6,20 @@ pub(crate) use kvd_inspect::text::{date, span};
 /// The bytes of a key or a name that are shown.
 const SHOWN_BYTES: usize = 512;
 
-/// A key on one line. Bytes that are not printable are escaped.
+/// A key on one line, so that it looks different from other keys. Of a long one, the middle is left out.
 pub(crate) fn key(key: &[u8]) -> String {
-    let shown = start(key, SHOWN_BYTES);
-    text::key(shown) + if shown.len() < key.len() { "…" } else { "" }
+    const END_BYTES: usize = 32;
+    if key.len() <= SHOWN_BYTES {
+        return text::distinct(key);
+    }
+    let end = &key[start(key, key.len() - END_BYTES).len()..];
+    format!("{}…{}", text::distinct(start(key, SHOWN_BYTES - END_BYTES)), text::distinct(end))
 }
 
-/// The same for the name of a member or a user.
+/// A name or a message on one line. Bytes that are not printable are escaped.
 pub(crate) fn name(name: &str) -> String {
-    key(name.as_bytes())
+    let shown = start(name.as_bytes(), SHOWN_BYTES);
+    text::key(shown) + if shown.len() < name.len() { "…" } else { "" }
 }
 
 /// At most so many bytes, without the beginning of a character.
@@ -95,6 +100,8 @@ mod tests {
     fn text_is_cut_between_characters() {
         assert_eq!((start("aé".as_bytes(), 2), start(b"ab", 5)), (&b"a"[..], &b"ab"[..]));
         assert_eq!(start(&[0x80; 9], 5).len(), 5);
-        assert!(key(&[b'a'; 600]).ends_with("a…"));
+        assert!(
+            key(&[&[b'a'; 600][..], b"7"].concat()).ends_with(&format!("a…{}7", "a".repeat(31)))
+        );
     }
 }

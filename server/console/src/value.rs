@@ -1,10 +1,10 @@
-//! A value as text, JSON or hex, and the differences between two values; pure.
+//! A value as YAML, text, JSON or hex, and the differences between two values; pure.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use kvd_inspect::kubernetes;
-use kvd_inspect::text::{escape, is_printable};
+use kvd_inspect::kubernetes::{self, Change, Object, Summary};
+use kvd_inspect::text::{self, escape, is_printable};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
@@ -26,6 +26,8 @@ const DIFF_TIME: Duration = Duration::from_millis(100);
 /// How a value is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
+    /// Only for an object of Kubernetes.
+    Yaml,
     Text,
     Json,
     Hex,
@@ -40,19 +42,20 @@ pub(crate) struct Shown {
 }
 
 impl Form {
-    pub(crate) const NAMES: [(Self, &str); 3] =
-        [(Self::Text, "text"), (Self::Json, "JSON"), (Self::Hex, "hex")];
+    pub(crate) const NAMES: [(Self, &str); 4] =
+        [(Self::Yaml, "YAML"), (Self::Text, "text"), (Self::Json, "JSON"), (Self::Hex, "hex")];
 
     /// The forms that a value can have, the best first.
     pub(crate) fn of(value: &[u8]) -> Vec<Self> {
         let is_text = |text: &str| text.chars().all(|it| is_printable(it) || "\n\r\t".contains(it));
         let is_json = matches!(value.trim_ascii_start().first(), Some(b'{' | b'['))
             && serde_json::from_slice::<IgnoredAny>(value).is_ok();
-        match is_json {
-            true => vec![Self::Json, Self::Text, Self::Hex],
-            false if str::from_utf8(value).is_ok_and(is_text) => vec![Self::Text, Self::Hex],
-            false => vec![Self::Hex, Self::Text],
-        }
+        let plain: &[Self] = match is_json {
+            true => &[Self::Json, Self::Text, Self::Hex],
+            false if str::from_utf8(value).is_ok_and(is_text) => &[Self::Text, Self::Hex],
+            false => &[Self::Hex, Self::Text],
+        };
+        Object::decode(value, true).map(|_| Self::Yaml).iter().chain(plain).copied().collect()
     }
 
     pub(crate) fn show(self, value: &[u8]) -> Shown {
@@ -61,6 +64,9 @@ impl Form {
             Shown { text: escape(shown, &['\n', '\t']), is_cut: shown.len() < bytes.len() }
         };
         match self {
+            Self::Yaml => {
+                text(Object::decode(value, true).map(|it| it.yaml()).unwrap_or_default().as_bytes())
+            }
             Self::Text => text(value),
             Self::Json => text(&indented(value)),
             Self::Hex => {
@@ -111,25 +117,33 @@ fn indented(json: &[u8]) -> Vec<u8> {
     text
 }
 
-/// Whether a key is one of Kubernetes' secrets, whatever the API server's `--etcd-prefix` is.
-pub(crate) fn is_secret(key: &[u8]) -> bool {
+/// Whether a key has one of Kubernetes' secrets, whatever the API server's `--etcd-prefix` is, or a copy of one.
+pub(crate) fn is_secret(key: &[u8], value: &[u8]) -> bool {
     const DIRECTORY: &[u8] = b"/secrets/";
-    key.starts_with(&DIRECTORY[1..]) || key.windows(DIRECTORY.len()).any(|part| part == DIRECTORY)
+    key.starts_with(&DIRECTORY[1..])
+        || key.windows(DIRECTORY.len()).any(|part| part == DIRECTORY)
+        || Summary::of(value).is_some_and(|object| object.kind == "Secret")
 }
 
 /// A value on one short line.
 pub(crate) fn preview(key: &[u8], value: &[u8]) -> String {
-    if is_secret(key) && !value.is_empty() {
+    // Live changes are too many to parse each value, and of an encoded object only the name is shown.
+    if is_secret(key, b"") && !value.is_empty() {
         return "(hidden)".to_owned();
     }
     let name = kubernetes::name(value);
     let whole = name.as_ref().map_or(value, String::as_bytes);
     let shown = units::start(whole, PREVIEW_BYTES);
-    units::key(shown) + if shown.len() < whole.len() { "…" } else { "" }
+    text::key(shown) + if shown.len() < whole.len() { "…" } else { "" }
 }
 
 /// The lines in which two values differ, with their neighbours.
 pub(crate) fn differences(form: Form, old: &[u8], new: &[u8]) -> Value {
+    if let (Form::Yaml, Some(was), Some(is)) =
+        (form, Object::decode(old, true), Object::decode(new, true))
+    {
+        return by_field(&was, &is, old == new);
+    }
     // Indenting is right only for JSON.
     let form = if Form::of(old).contains(&form) { form } else { Form::Text };
     let (is_equal, old, new) = (old == new, form.show(old), form.show(new));
@@ -148,6 +162,18 @@ pub(crate) fn differences(form: Form, old: &[u8], new: &[u8]) -> Value {
         }));
     }
     let is_cut = !is_equal && (old.is_cut || new.is_cut || lines.len() > DIFF_LINES_MAX);
+    lines.truncate(DIFF_LINES_MAX);
+    json!({ "lines": lines, "is_cut": is_cut, "is_equal": is_equal })
+}
+
+fn by_field(old: &Object, new: &Object, is_equal: bool) -> Value {
+    let mut lines = Vec::new();
+    for Change { path, old, new } in Object::changes(Some(old), Some(new)) {
+        for (kind, value) in [("del", old), ("ins", new)] {
+            lines.extend(value.map(|value| (kind, units::name(&format!("{path}: {value}")))));
+        }
+    }
+    let is_cut = lines.len() > DIFF_LINES_MAX || lines.iter().any(|(_, line)| line.ends_with('…'));
     lines.truncate(DIFF_LINES_MAX);
     json!({ "lines": lines, "is_cut": is_cut, "is_equal": is_equal })
 }

@@ -2,6 +2,7 @@
 //! names and commands as text. It has no I/O and no clock; its callers ask the members.
 
 pub mod address;
+pub mod culprit;
 pub mod doctor;
 pub mod kubernetes;
 pub mod metrics;

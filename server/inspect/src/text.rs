@@ -10,6 +10,33 @@ pub fn key(key: &[u8]) -> String {
     escape(key, &[])
 }
 
+/// A key, on one line, so that different keys look different: backslashes are doubled, and blanks at either end of a part
+/// of its path, combining accents and invisible joiners are escaped.
+#[must_use]
+pub fn distinct(key: &[u8]) -> String {
+    let mut text = String::with_capacity(key.len());
+    for chunk in key.utf8_chunks() {
+        let mut characters = chunk.valid().chars().peekable();
+        let mut before = None;
+        while let Some(character) = characters.next() {
+            let is_edge = |neighbour: Option<char>| matches!(neighbour, None | Some('/' | ' '));
+            match character {
+                ' ' if is_edge(before) || is_edge(characters.peek().copied()) => {
+                    push_hex(&mut text, b' ')
+                }
+                '\u{300}'..='\u{36f}' | '\u{200c}' | '\u{200d}' | '\u{fe00}'..='\u{fe0f}' => {
+                    text += &format!("\\u{:04x}", u32::from(character));
+                }
+                '"' => text.push('"'),
+                _ => push_quoted(&mut text, character),
+            }
+            before = Some(character);
+        }
+        chunk.invalid().iter().for_each(|byte| push_hex(&mut text, *byte));
+    }
+    text
+}
+
 /// A client, on one line: `alice (certificate web, 10.0.0.7)`, without the parts that it lacks. `local` is a client
 /// that has none of them, such as one at a Unix socket.
 #[must_use]
@@ -160,6 +187,14 @@ pub fn date(millis: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn different_keys_look_different() {
+        let keys: [&[u8]; 7] =
+            [b"\xff", b"\\xff", b"a b", b"a ", b" /a  b", "é".as_bytes(), "e\u{301}".as_bytes()];
+        let expected = [r"\xff", r"\\xff", "a b", r"a\x20", r"\x20/a\x20\x20b", "é", r"e\u0301"];
+        assert_eq!(keys.map(distinct), expected);
+    }
 
     #[test]
     fn quotes_as_go_does() {

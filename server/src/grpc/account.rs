@@ -87,6 +87,9 @@ impl Bill {
             (Charge { requests: 1, ..charge }, method.is_timed().then_some(&timing));
         let (mut ledger, now_ms) = accounts.at(now);
         ledger.charge(now_ms, &client, self.tally.prefix(), &charge, timing);
+        if let Some(key) = self.tally.key() {
+            ledger.charge_key(key, &charge);
+        }
     }
 }
 

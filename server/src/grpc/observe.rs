@@ -80,8 +80,7 @@ impl Drop for Observation {
         if took > calls.slow && self.method.is_unary() && !self.method.is_insight() {
             let GrpcMethod { service, name: method, .. } = self.method.id;
             let [user, certificate, client] = self.bill.client().fields();
-            let prefix =
-                self.bill.tally.prefix().map(|it| it.as_bytes().escape_ascii().to_string());
+            let key = self.bill.tally.key().map(|it| it.as_bytes().escape_ascii().to_string());
             let took = format!("{took:?}");
             tracing::warn!(
                 service,
@@ -91,7 +90,7 @@ impl Drop for Observation {
                 client,
                 user,
                 certificate,
-                prefix,
+                key,
                 "slow request"
             );
         }

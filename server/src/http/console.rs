@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use axum::Router;
-use http::{Request, Version};
+use axum::routing::get;
+use http::{Request, StatusCode, Version};
 use kvd_console::{Api, Settings};
 use tonic::body::Body;
 use tower::ServiceExt as _;
@@ -22,4 +23,14 @@ pub fn console(grpc: Router, hosts: Vec<String>) -> Router {
     });
     let services = services.map_response(|response| response.map(Body::new));
     kvd_console::router(Api::new(services), Settings { hosts, key: None })
+}
+
+/// The routes of a console that is off.
+pub fn no_console() -> Router {
+    const TEXT: &str = "The console is off on this member. Run `kvctl console` with its endpoint, or start it with --console=on.\n";
+    let off = || get(async || (StatusCode::NOT_FOUND, TEXT));
+    Router::new()
+        .route("/console", off())
+        .route("/console/", off())
+        .route("/console/{*page}", off())
 }

@@ -24,7 +24,7 @@ use kvd_net::Client;
 use kvd_telemetry::metrics::Metrics;
 
 pub use self::access::Access;
-pub use self::console::console;
+pub use self::console::{console, no_console};
 use crate::grpc::limits::{GRPC_OVERHEAD_BYTES, txn_parts_max};
 use crate::grpc::request_message::Intake;
 

@@ -192,9 +192,10 @@ impl Routers {
                 let gateway = config.grpc_gateway.then(|| grpc.clone());
                 plain = http::router(Arc::clone(node), Arc::clone(metrics), access, gateway);
                 // Added afterwards, because --cors must not open the console to other sites.
-                if let Some(hosts) = &config.console_hosts {
-                    plain = plain.clone().merge(http::console(grpc, hosts.clone()));
-                }
+                plain = plain.clone().merge(match &config.console_hosts {
+                    Some(hosts) => http::console(grpc, hosts.clone()),
+                    None => http::no_console(),
+                });
                 if has_plain_ports { http::nothing() } else { plain.clone() }
             },
         );

@@ -38,7 +38,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// requests of the last minutes with their steps. A client is a user, a certificate and an address; a prefix is the first
 /// two directories of a key. SHARE is the part of the total cost, which counts bytes, requests, keys and watches.
 /// WAITING/S is the time per second that requests waited for their turn or for memory. By prefix, the largest prefixes are
-/// listed too, even without load; HISTORY is the part that a compaction would free. --by needs kvd, and the role root if
+/// listed too, even without load; HISTORY is the part that a compaction would free. By key, a sentence names the main
+/// cause, for Kubernetes with its last writer, above the busiest keys and their directories. --by needs kvd, and the role root if
 /// authentication is on, but no quorum.
 #[derive(Args)]
 #[command(after_help = "\
@@ -46,6 +47,7 @@ Examples:
   kvctl top
   kvctl top --once -o json
   kvctl top --by client
+  kvctl top --by key
   kvctl top --by prefix --over 10m --limit 30")]
 pub(crate) struct Top {
     /// Print the state once, with the rates of one interval or of --over; the default if there is no terminal
@@ -54,7 +56,7 @@ pub(crate) struct Top {
     /// Interval between two polls
     #[arg(long, value_name = "DURATION", default_value = "2s")]
     interval: String,
-    /// Rank the causes of the load: `client` or `prefix`
+    /// Rank the causes of the load: `client`, `prefix` or `key`
     #[arg(long, value_name = "SUBJECT", hide_possible_values = true)]
     by: Option<By>,
     /// Time that --by looks back, from 1s to 1h

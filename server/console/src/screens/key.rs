@@ -62,7 +62,10 @@ impl Screen for Key {
     }
 
     fn values(&self, about: &AboutReply) -> Value {
-        let is_secret = value::is_secret(&self.key);
+        let mut values = [&self.shown, &self.before]
+            .into_iter()
+            .map(|it| it.as_ref().map_or(&[][..], |it| &it.value));
+        let is_secret = values.any(|value| value::is_secret(&self.key, value));
         let is_hidden = is_secret && !self.query.has("reveal");
         let older = self.history.changes.last().filter(|_| self.history.more);
         let deleted = self.change.filter(|change| change.is_deletion).map(|change| change.revision);

@@ -16,12 +16,49 @@ const ROWS: u32 = 100;
 /// The directories of a path that get a link of their own.
 const CRUMBS_MAX: usize = 32;
 
+/// The children that are read for a sorted page, and in one call.
+const SORTED_MAX: usize = 50_000;
+const SORTED_AT_ONCE: u32 = 1000;
+
+/// The value by which a child is sorted.
+type Weight = fn(&Child) -> u64;
+
+const ORDERS: [(&str, Weight); 4] = [
+    ("keys", |it| it.size.map_or(0, |size| size.keys)),
+    ("live", |it| it.size.map_or(0, |size| size.live_bytes)),
+    ("history", |it| it.size.map_or(0, |size| size.history_bytes)),
+    ("changed", |it| it.mod_revision.unsigned_abs()),
+];
+
+/// One page with the greatest children of a level. `next` remains if the level has more than were compared.
+async fn greatest(
+    viewer: &Viewer,
+    mut request: ChildrenRequest,
+    weight: Weight,
+) -> Result<ChildrenReply, tonic::Status> {
+    (request.limit, request.from) = (SORTED_AT_ONCE, Bytes::new());
+    let mut children = Vec::new();
+    for _ in 0..SORTED_MAX / SORTED_AT_ONCE as usize {
+        let page = viewer.insight().children(request.clone()).await?.into_inner();
+        (request.revision, request.from) = (page.revision, page.next);
+        children.extend(page.children);
+        children.sort_by_key(|child| std::cmp::Reverse(weight(child)));
+        children.truncate(ROWS as usize);
+        if request.from.is_empty() {
+            break;
+        }
+    }
+    Ok(ChildrenReply { revision: request.revision, children, next: request.from })
+}
+
 pub(crate) struct Keys {
     prefix: Bytes,
     /// The chosen revision as text; empty for the newest.
     at: String,
     is_first_page: bool,
     is_live: bool,
+    /// The column by which the rows are sorted; empty for their names.
+    order: &'static str,
     /// `None` if the viewer may not read all keys with the prefix.
     page: Option<ChildrenReply>,
 }
@@ -40,9 +77,14 @@ impl Screen for Keys {
             from,
             limit: ROWS,
         };
-        let page = match viewer.insight().children(request).await.map_err(Trouble::from) {
+        let order = ORDERS.into_iter().find(|(name, _)| *name == query.text("sort"));
+        let page = match order {
+            Some((_, weight)) => greatest(viewer, request, weight).await,
+            None => viewer.insight().children(request).await.map(tonic::Response::into_inner),
+        };
+        let page = match page.map_err(Trouble::from) {
             Err(Trouble::Denied) => None,
-            page => Some(page?.into_inner()),
+            page => Some(page?),
         };
         let is_live = query.has("live") && at.is_none();
         Ok(Self {
@@ -50,6 +92,7 @@ impl Screen for Keys {
             at: at.map(|at| at.to_string()).unwrap_or_default(),
             is_first_page,
             is_live,
+            order: order.map_or("", |(name, _)| name),
             page,
         })
     }
@@ -67,7 +110,7 @@ impl Screen for Keys {
         json!({
             "crumbs": crumbs(prefix, at),
             // A form would change bytes that are not printable text.
-            "prefix": str::from_utf8(prefix).ok().filter(|text| *text == units::key(prefix)),
+            "prefix": str::from_utf8(prefix).ok().filter(|text| *text == units::name(text)),
             "at": self.at,
             "now": link("keys", &[("prefix", prefix)]),
             "oldest": about.compact_revision.max(1),
@@ -75,6 +118,10 @@ impl Screen for Keys {
             "readable": about.readable.iter().map(|range| readable(range, at)).collect::<Vec<_>>(),
             "rows": children.map(|child| self.row(child, largest)).collect::<Vec<_>>(),
             "first": here("from", b"").filter(|_| !self.is_first_page),
+            "order": self.order,
+            "orders": Value::from_iter(["", "keys", "live", "history", "changed"].map(|it| (it, here("sort", it.as_bytes())))),
+            "is_full": self.page.as_ref().is_some_and(|page| page.children.len() == ROWS as usize),
+            "compared": units::count(SORTED_MAX as u64),
             "has_next": next.is_some(),
             "next": next.and_then(|next| here("from", next)),
             "watch": here("live", b"1"),
@@ -99,7 +146,7 @@ impl Keys {
             "is_deleted": size.keys == 0,
             "keys": units::count(size.keys),
             "live": units::size(size.live_bytes),
-            "history": units::size(size.history_bytes),
+            "history": (size.history_bytes > 0).then(|| units::size(size.history_bytes)),
             "weight": (size.live_bytes + size.history_bytes) as f64 / largest.max(1) as f64,
             "revision": child.mod_revision,
         })

@@ -1,9 +1,11 @@
-//! The screen of the load: which clients and prefixes cause it, what the prefixes store, and the slowest requests.
+//! The screen of the load: which clients, prefixes and keys cause it, now or at a chosen time; what the prefixes store, and the slowest requests.
 
+use kvd_inspect::culprit::{Piece, culprit, telling_client};
+use kvd_inspect::kubernetes::Place;
 use kvd_inspect::{quota, text};
 use kvd_proto::insight::{
-    AboutReply, Client, ClientUsage, LoadReply, LoadRequest, PrefixSize, SizesReply, SizesRequest,
-    SlowRequest, Usage,
+    AboutReply, Client, ClientUsage, KeyUsage, LoadReply, LoadRequest, PrefixSize, SizesReply,
+    SizesRequest, SlowRequest, Usage,
 };
 use kvd_proto::quota::scope::Of;
 use serde_json::{Value, json};
@@ -11,6 +13,7 @@ use serde_json::{Value, json};
 use super::timeline;
 use crate::api::Viewer;
 use crate::link::{Query, link};
+use crate::moment;
 use crate::page::Screen;
 use crate::trouble::Trouble;
 use crate::units::{self, whole};
@@ -19,6 +22,8 @@ use crate::units::{self, whole};
 const PERIODS: [u32; 4] = [5, 60, 600, 3600];
 /// The rows of each table.
 const ROWS: u32 = 10;
+/// The rows that are requested. The culprit may have the most writes, but not the highest cost.
+const ROWS_READ: u32 = 50;
 /// History below this size is not worth a compaction.
 const HISTORY_BYTES_MIN: u64 = 16 << 20;
 
@@ -32,41 +37,61 @@ impl Screen for Load {
     const TEMPLATE: &'static str = "load";
     const SECTION: &'static str = "Load";
 
-    async fn read(viewer: &Viewer, _about: &AboutReply, query: &Query) -> Result<Self, Trouble> {
+    async fn read(viewer: &Viewer, about: &AboutReply, query: &Query) -> Result<Self, Trouble> {
         let seconds = query.text("over").parse().ok().filter(|it| PERIODS.contains(it));
         let seconds = seconds.unwrap_or(PERIODS[0]);
+        let at_ms = moment::recent(&query.text("at"), about.now_ms)?.unwrap_or(0);
         let (mut one, mut other) = (viewer.insight(), viewer.insight());
         let (load, sizes) = tokio::try_join!(
-            one.load(LoadRequest { seconds, limit: ROWS }),
+            one.load(LoadRequest { seconds, limit: ROWS_READ, at_ms }),
             other.sizes(SizesRequest { limit: ROWS })
         )?;
-        Ok(Self { seconds, load: load.into_inner(), sizes: sizes.into_inner() })
+        let load = load.into_inner();
+        if at_ms > 0 && load.begun_ms == 0 {
+            return Err(Trouble::Invalid(
+                "This member's release reports only the present.".to_owned(),
+            ));
+        }
+        Ok(Self { seconds, load, sizes: sizes.into_inner() })
     }
 
     fn values(&self, _about: &AboutReply) -> Value {
         let load = &self.load;
         let periods = PERIODS.map(|seconds| {
             let name = if seconds < 60 { format!("{seconds} s") } else { format!("{} min", seconds / 60) };
-            json!({ "name": name, "link": format!("load?over={seconds}"), "is_current": seconds == self.seconds })
+            json!({ "name": name, "link": format!("load?over={seconds}"), "is_current": seconds == self.seconds && load.begun_ms == 0 })
         });
-        let clients = load.clients.iter().map(|it| {
+        let clients = self.busy(&load.clients, |it| it.usage).map(|it| {
             let prefix = it.prefix.as_deref().map(prefix);
             json!({ "name": client(it.client.as_ref()), "prefix": prefix, "usage": self.usage(it.usage) })
         });
-        let prefixes = load.prefixes.iter();
+        let prefixes = Vec::from_iter(self.busy(&load.prefixes, |it| it.usage));
+        let listed: u64 = prefixes.iter().filter_map(|it| it.usage).map(|it| it.cost).sum();
         let prefixes = prefixes
+            .into_iter()
             .map(|it| json!({ "prefix": prefix(&it.prefix), "usage": self.usage(it.usage) }));
+        let directories = self
+            .busy(&load.directories, |it| it.usage)
+            .map(|it| json!({ "prefix": prefix(&it.key), "usage": self.usage(it.usage) }));
+        let period = (load.begun_ms > 0).then(|| timeline::chosen(load));
         let missing =
             load.missing.iter().map(|it| [units::name(&it.member), units::name(&it.error)]);
-        let listed: u64 = load.prefixes.iter().filter_map(|it| it.usage).map(|it| it.cost).sum();
         let cost = load.total.unwrap_or_default().cost;
         json!({
             "unlisted": percent(cost.saturating_sub(listed), cost),
             "periods": periods,
-            "covered": units::span(load.covered_ms),
+            "culprit": culprit(load).iter().map(piece).collect::<Vec<_>>(),
+            "is_past": period.is_some(),
+            "is_covered": load.covered_ms > 0,
+            "covered": match period {
+                Some(period) => format!("{} to {} UTC", units::clock(period.start), units::clock(period.end)),
+                None => format!("last {}", units::span(load.covered_ms)),
+            },
+            "keys": self.busy(&load.keys, |it| it.usage).map(|it| self.key(it)).collect::<Vec<_>>(),
+            "directories": directories.collect::<Vec<_>>(),
             "total": self.usage(load.total),
             "clients": clients.collect::<Vec<_>>(),
-            "rate_limit": load.clients.first().and_then(|first| self.rate_limit(first)),
+            "rate_limit": telling_client(load).and_then(|first| self.rate_limit(first)),
             "prefixes": prefixes.collect::<Vec<_>>(),
             "missing": missing.collect::<Vec<_>>(),
             "timeline": timeline::values(load),
@@ -78,20 +103,49 @@ impl Screen for Load {
 }
 
 impl Load {
+    /// The first rows, without those that would show only zeros: the idle watches of a prefix are a small load too.
+    fn busy<'a, T>(
+        &self,
+        rows: &'a [T],
+        usage: fn(&T) -> Option<Usage>,
+    ) -> impl Iterator<Item = &'a T> {
+        let total = self.load.total.unwrap_or_default().cost;
+        let is_busy =
+            move |it: Usage| it.requests > 0 || it.bytes_out > 0 || percent(it.cost, total) >= 10;
+        rows.iter().filter(move |row| usage(row).is_some_and(is_busy)).take(ROWS as usize)
+    }
+
+    fn key(&self, row: &KeyUsage) -> Value {
+        json!({
+            "name": units::key(&row.key),
+            "link": link("key", &[("key", &row.key)]),
+            "kind": units::name(&row.kind),
+            "writer": units::name(&row.writer),
+            "usage": self.usage(row.usage),
+        })
+    }
+
     fn per_second(&self, sum: u64) -> f64 {
         sum as f64 * 1e3 / self.load.covered_ms.max(1) as f64
     }
 
     fn usage(&self, usage: Option<Usage>) -> Value {
         let usage = usage.unwrap_or_default();
+        let share = percent(usage.cost, self.load.total.unwrap_or_default().cost);
+        // A zero is left out, so that the other numbers stand out.
+        let shown = |number: u64, text: String| if number > 0 { text } else { String::new() };
+        let rate = |sum| shown(sum, units::rate(self.per_second(sum)));
+        let size = |sum| shown(sum, units::size(whole(self.per_second(sum))));
+        let waiting_us = usage.waiting_us / usage.requests.max(1);
         json!({
-            "share": percent(usage.cost, self.load.total.unwrap_or_default().cost),
-            "requests": units::rate(self.per_second(usage.requests)),
-            "bytes_in": units::size(whole(self.per_second(usage.bytes_in))),
-            "bytes_out": units::size(whole(self.per_second(usage.bytes_out))),
-            "refusals": units::rate(self.per_second(usage.refusals)),
-            "waiting": units::latency(usage.waiting_us / usage.requests.max(1)),
-            "watches": units::count(usage.watches),
+            "share": share,
+            "requests": rate(usage.requests),
+            "writes": rate(usage.writes),
+            "bytes_in": size(usage.bytes_in),
+            "bytes_out": size(usage.bytes_out),
+            "refusals": rate(usage.refusals),
+            "waiting": shown(waiting_us, units::latency(waiting_us)),
+            "watches": shown(usage.watches, units::count(usage.watches)),
         })
     }
 
@@ -122,7 +176,7 @@ impl Load {
 
     /// The command that frees the history, if that is most of the store. Kubernetes compacts by itself.
     fn compaction(&self) -> Option<Value> {
-        if self.sizes.prefixes.iter().any(|it| it.prefix.starts_with(b"/registry/")) {
+        if self.sizes.prefixes.iter().any(|it| Place::is_below_root(&it.prefix)) {
             return None;
         }
         let total = self
@@ -136,6 +190,15 @@ impl Load {
 
 fn percent(part: u64, all: u64) -> u64 {
     whole(part as f64 * 100.0 / all.max(1) as f64).min(100)
+}
+
+fn piece(piece: &Piece) -> Value {
+    let link = match piece {
+        Piece::Words(_) | Piece::Name(_) => None,
+        Piece::Key(_, key) => link("key", &[("key", key)]),
+        Piece::Prefix(_, prefix) => link("keys", &[("prefix", prefix)]),
+    };
+    json!({ "text": piece.text(), "is_name": !matches!(piece, Piece::Words(_)), "link": link })
 }
 
 fn client(client: Option<&Client>) -> String {

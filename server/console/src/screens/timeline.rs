@@ -1,5 +1,7 @@
 //! The last hour of the load, as charts and as a heat map; pure.
 
+use std::ops::Range;
+
 use kvd_proto::insight::{Heat, Interval, LoadReply, Usage};
 use serde_json::{Value, json};
 
@@ -17,6 +19,12 @@ const PALEST: f64 = 1e-3;
 
 /// A series of a chart: its name, and its value in an interval.
 type Series = (&'static str, fn(&Interval) -> Option<f64>);
+
+/// The chosen period of a reply about the past: an interval, or a minute.
+pub(super) fn chosen(load: &LoadReply) -> Range<u64> {
+    let is_minute = load.covered_ms > 10_000 || load.now_ms.saturating_sub(load.begun_ms) >= 70_000;
+    load.begun_ms..load.begun_ms.saturating_add(if is_minute { 60_000 } else { 10_000 })
+}
 
 /// The values for the template.
 pub(super) fn values(load: &LoadReply) -> Value {
@@ -40,12 +48,29 @@ pub(super) fn values(load: &LoadReply) -> Value {
     json!({
         "from": shown.first().map(|interval| units::clock(interval.begun_ms)),
         "to": units::clock(load.now_ms),
+        "columns": columns(load, shown).collect::<Vec<_>>(),
         "charts": [
             plot("Requests", shown, requests, |rate| units::rate(rate) + "/s"),
             plot("Latency", shown, latency, |micros| units::latency(units::whole(micros))),
             plot("Traffic", shown, traffic, bytes),
         ],
         "heat": heat(&load.heat, shown, first),
+    })
+}
+
+/// The intervals in one column of the heat map, and of a chart's read-out.
+fn merged(shown: &[Interval]) -> usize {
+    shown.len().div_ceil(COLUMNS_MAX).max(1)
+}
+
+/// The time that a click on each column selects, and whether it is selected.
+fn columns(load: &LoadReply, shown: &[Interval]) -> impl Iterator<Item = Value> {
+    let chosen = chosen(load);
+    shown.chunks(merged(shown)).map(move |intervals| {
+        // A column may lie in two minutes, and the viewer means its peak.
+        let busiest = intervals.iter().rev().max_by_key(|it| it.usage.map_or(0, |it| it.cost));
+        let time_ms = busiest.map_or(0, |it| it.begun_ms);
+        json!({ "time": units::clock(time_ms), "is_chosen": chosen.contains(&time_ms) })
     })
 }
 
@@ -66,11 +91,19 @@ fn plot(
         json!({ "name": name, "last": values.iter().rev().take(2).flatten().next().map(|last| unit(*last)) })
     });
     let legend: Vec<_> = legend.collect();
-    json!({ "title": title, "top": unit(top), "legend": legend, "svg": chart::draw(&values, top).ok() })
+    let size = merged(intervals);
+    let readouts = (0..intervals.len()).step_by(size).map(|first| {
+        let peaks = series.iter().zip(&values).filter_map(|((name, _), values)| {
+            let peak = values.iter().skip(first).take(size).flatten().copied().reduce(f64::max)?;
+            Some(format!("{name} {}", unit(peak)))
+        });
+        peaks.collect::<Vec<_>>().join(", ")
+    });
+    json!({ "title": title, "readouts": readouts.collect::<Vec<_>>(), "top": unit(top), "legend": legend, "svg": chart::draw(&values, top).ok() })
 }
 
 fn heat(rows: &[Heat], shown: &[Interval], first: usize) -> Vec<Value> {
-    let merged = shown.len().div_ceil(COLUMNS_MAX).max(1);
+    let merged = merged(shown);
     let rates = |row: &Heat| -> Vec<f64> {
         let columns =
             row.costs.get(first..).unwrap_or_default().chunks(merged).zip(shown.chunks(merged));
@@ -82,7 +115,9 @@ fn heat(rows: &[Heat], shown: &[Interval], first: usize) -> Vec<Value> {
     };
     let rates: Vec<_> = rows.iter().map(rates).collect();
     let highest = rates.iter().flatten().copied().fold(0.0, f64::max);
-    let rows = rows.iter().zip(&rates).map(|(row, rates)| {
+    // A row with only the palest cells says nothing.
+    let stands_out = |(_, rates): &(_, &Vec<f64>)| rates.iter().any(|it| shade(*it, highest) > 1);
+    let rows = rows.iter().zip(&rates).filter(stands_out).map(|(row, rates)| {
         let cells = rates.iter().zip(shown.chunks(merged)).map(|(rate, intervals)| {
             let (time, cost) =
                 (units::clock(intervals[0].begun_ms), units::size(units::whole(*rate)));

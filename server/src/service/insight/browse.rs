@@ -3,11 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_core::auth::{Need, Permission, PermissionKind};
 use kvd_core::browse::{self, Size};
-use kvd_core::command::Actor;
+use kvd_core::command::{Actor, RangeQuery};
 use kvd_core::ids::{LeaseId, Revision};
-use kvd_core::query::{AppliedIndex, Query};
+use kvd_core::query::{AppliedIndex, Keys, Query};
+use kvd_core::range::KeyRange;
 use kvd_member::error::{RequestError, Unavailable};
 use kvd_member::node::Node;
 use kvd_member::request::Consistency;
@@ -21,6 +23,7 @@ use tonic::Status;
 use super::within;
 use crate::grpc::status;
 use crate::service::convert::header;
+use crate::service::convert::kv::range_response;
 use crate::times::Times;
 
 /// The default and the most rows of a page.
@@ -64,6 +67,22 @@ impl Browser {
         let found = self.node.reader().read(caller, Consistency::Serializable, query).await;
         tally::only_in_index();
         found.map_err(status::status)
+    }
+
+    /// The value of a key, now or at a past time; `None` unless this member has it at hand.
+    pub(super) async fn value(
+        &self,
+        caller: &Caller,
+        key: Bytes,
+        at_ms: Option<u64>,
+    ) -> Option<Bytes> {
+        let revision = at_ms.map(|at_ms| Revision(self.times.at(at_ms / 1000).revision));
+        if revision == Some(Revision(0)) {
+            return None;
+        }
+        let query = RangeQuery { revision, ..RangeQuery::latest(KeyRange::Key(key)) };
+        let found = timeout(CONFIRMATION_TIME, self.read(caller, Keys(query))).await.ok()?.ok()?;
+        Some(range_response(found.0).kvs.pop()?.value)
     }
 
     pub(super) async fn about(

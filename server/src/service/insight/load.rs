@@ -24,11 +24,17 @@ pub(super) struct Part {
     pub(super) reply: Result<peer::AccountsReply, String>,
 }
 
-/// The sum of the parts, with at most `limit` clients and prefixes.
+/// The sum of the parts, with at most `limit` rows in each ranking.
 pub(super) fn merge(now_ms: u64, limit: usize, parts: Vec<Part>) -> pb::LoadReply {
     let mut sum = Sum::new(now_ms);
+    let begun = |reply: &peer::AccountsReply| reply.load.as_ref().map_or(0, |load| load.begun_ms);
+    let is_past = parts.iter().any(|part| part.reply.as_ref().is_ok_and(|it| begun(it) > 0));
     for Part { member, arrived_ms, reply } in parts {
         match reply {
+            Ok(reply) if is_past && begun(&reply) == 0 => {
+                let error = "it runs an earlier release, which reports only the present".to_owned();
+                sum.reply.missing.push(pb::Missing { member, error });
+            }
             Ok(reply) => sum.add(&member, arrived_ms, reply),
             Err(error) => sum.reply.missing.push(pb::Missing { member, error }),
         }
@@ -42,6 +48,8 @@ struct Sum {
     /// By user, certificate and address.
     clients: BTreeMap<[String; 3], (pb::Usage, Majority<Bytes>)>,
     prefixes: BTreeMap<Bytes, pb::Usage>,
+    directories: BTreeMap<Bytes, pb::Usage>,
+    keys: BTreeMap<Bytes, pb::Usage>,
     /// One for each of the reply's intervals.
     latencies: Vec<Latencies>,
     /// Prefixes with a cost for each of them.
@@ -75,6 +83,17 @@ impl Sum {
         }
         for pb::PrefixUsage { prefix, usage } in load.prefixes {
             add(self.prefixes.entry(prefix).or_default(), usage);
+        }
+        for (sums, rows) in [(&mut self.directories, load.directories), (&mut self.keys, load.keys)]
+        {
+            for pb::KeyUsage { key, usage, .. } in rows {
+                add(sums.entry(key).or_default(), usage);
+            }
+        }
+        if load.begun_ms > 0 && self.reply.begun_ms == 0 {
+            // Periods begin with an interval, which the time of the response must not blur.
+            let middle_ms = shifted(load.begun_ms).saturating_add(INTERVAL_MS / 2);
+            self.reply.begun_ms = (middle_ms - middle_ms % INTERVAL_MS).max(1);
         }
         self.reply.slow.extend(load.slow.into_iter().map(|slow| pb::SlowRequest {
             member: member.to_owned(),
@@ -125,8 +144,13 @@ impl Sum {
     }
 
     fn finish(self, limit: usize) -> pb::LoadReply {
-        let Self { mut reply, clients, prefixes, latencies, heat } = self;
+        let Self { mut reply, clients, prefixes, directories, keys, latencies, heat } = self;
         reply.total.get_or_insert_default();
+        [reply.directories, reply.keys] = [directories, keys].map(|sums| {
+            let rows = first(sums.into_iter().collect(), limit, |(_, usage)| usage.cost);
+            let row = |(key, usage)| pb::KeyUsage { key, usage: Some(usage), ..Default::default() };
+            rows.into_iter().map(row).collect()
+        });
         let clients = first(clients.into_iter().collect(), limit, |(_, (usage, _))| usage.cost);
         reply.clients.extend(clients.into_iter().map(|(names, (usage, prefixes))| {
             let [user, certificate, address] = names;
@@ -176,6 +200,7 @@ fn add(sum: &mut pb::Usage, part: Option<pb::Usage>) {
         waiting_us: sum.waiting_us.saturating_add(part.waiting_us),
         watches: sum.watches.saturating_add(part.watches),
         cost: sum.cost.saturating_add(part.cost),
+        writes: sum.writes.saturating_add(part.writes),
     };
 }
 
@@ -193,7 +218,8 @@ mod tests {
     fn part(member: &str, clock_ms: u64, serve: impl Fn(&mut Ledger)) -> Part {
         let mut ledger = Ledger::new(clock_ms - 60_000);
         serve(&mut ledger);
-        let reply = Ok(accounts_of(Box::new(ledger), clock_ms, 5));
+        let request = peer::AccountsRequest { seconds: 5, age_ms: None };
+        let reply = Ok(accounts_of(Box::new(ledger), clock_ms, request));
         Part { member: member.to_owned(), arrived_ms: NOW, reply }
     }
 

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use axum::response::Response;
 use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
+use kvd_inspect::kubernetes::Summary;
+use kvd_member::Caller;
 use kvd_member::inquiry::Respondent;
 use kvd_member::node::Node;
 use kvd_proto::etcdserverpb::Member;
@@ -35,6 +37,9 @@ const SECONDS: (u32, u32) = (5, 3600);
 
 /// The default and the most clients and prefixes in its reply.
 const ROWS: (u32, u32) = (20, 100);
+
+/// The keys of a Load reply whose values are read, to name their kind and their writer.
+const DESCRIBED: usize = 10;
 
 /// The most calls of Load, and of Survey, that ask the members at a time. Others wait, without their memory.
 const INQUIRIES_MAX: usize = 16;
@@ -74,7 +79,7 @@ impl InsightService {
     pub(super) async fn answer(&self, request: OneRequest<'_>) -> Result<Response, Status> {
         let (browser, caller) = (&self.browser, &request.caller);
         match request.name() {
-            "Load" => request.respond(self.load(request.decode()?).await?),
+            "Load" => request.respond(self.load(caller, request.decode()?).await?),
             "Survey" => {
                 let pb::SurveyRequest {} = request.decode()?;
                 request.respond(self.survey(request.head.extensions.get()).await)
@@ -102,12 +107,16 @@ impl InsightService {
         self.node.header().member_id.0
     }
 
-    async fn load(&self, request: pb::LoadRequest) -> Result<pb::LoadReply, Status> {
-        let pb::LoadRequest { seconds, limit } = request;
-        let (asked, limit) =
-            (AccountsRequest { seconds: within(seconds, SECONDS) }, within(limit, ROWS));
+    async fn load(
+        &self,
+        caller: &Caller,
+        request: pb::LoadRequest,
+    ) -> Result<pb::LoadReply, Status> {
+        let pb::LoadRequest { seconds, limit, at_ms } = request;
         let _turn = self.loads.acquire().await;
-        let now_ms = wall_clock_ms();
+        let (now_ms, limit) = (wall_clock_ms(), within(limit, ROWS));
+        let age_ms = (at_ms > 0).then(|| now_ms.saturating_sub(at_ms));
+        let asked = AccountsRequest { seconds: within(seconds, SECONDS), age_ms };
         let parts = self.members().into_iter().map(async |Member { id, name, .. }| {
             let reply = match id == self.own_id() {
                 true => self.own.accounts(asked).await.map_err(|it| it.message().to_owned()),
@@ -119,7 +128,19 @@ impl InsightService {
         });
         let parts = join_all(parts).await;
         let merge = move || load::merge(now_ms, limit as usize, parts);
-        self.own.aside(&self.merging, merge).await
+        let mut load = self.own.aside(&self.merging, merge).await?;
+        let ended_ms =
+            age_ms.map(|_| load.begun_ms + load.covered_ms).filter(|it| it + 1000 < now_ms);
+        let hottest = load.keys.iter().take(DESCRIBED).map(|it| it.key.clone());
+        let values = join_all(hottest.map(|key| self.browser.value(caller, key, ended_ms))).await;
+        let describe = move || {
+            for (row, value) in load.keys.iter_mut().zip(values) {
+                let object = value.and_then(|value| Summary::of(&value)).unwrap_or_default();
+                (row.kind, row.writer) = (object.kind, object.writer);
+            }
+            load
+        };
+        self.own.aside(&self.merging, describe).await
     }
 
     async fn survey(&self, entrance: Option<&Entrance>) -> pb::SurveyReply {

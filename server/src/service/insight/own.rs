@@ -10,7 +10,7 @@ use kvd_member::inquiry::Respondent;
 use kvd_member::node::Node;
 use kvd_proto::{insight as pb, peer};
 use kvd_telemetry::ledger::{
-    CLIENTS_MAX, Client, Ledger, PREFIXES_MAX, Prefix, SlowRequest, Usage,
+    CLIENTS_MAX, Client, KEYS_MAX, Ledger, PREFIXES_MAX, Prefix, SlowRequest, Usage,
 };
 use kvd_telemetry::metrics::Metrics;
 use tokio::runtime::Handle;
@@ -96,7 +96,7 @@ impl Respondent for Own {
         let metrics = Arc::clone(&self.metrics);
         let read = move || {
             let (ledger, now_ms) = metrics.accounts().at(Instant::now());
-            accounts_of(ledger, now_ms, request.seconds)
+            accounts_of(ledger, now_ms, request)
         };
         self.aside(&self.accounts_turn, read).boxed()
     }
@@ -132,9 +132,13 @@ fn stopping<E>(_cause: E) -> Status {
 pub(super) fn accounts_of(
     mut ledger: impl DerefMut<Target = Ledger>,
     now_ms: u64,
-    seconds: u32,
+    peer::AccountsRequest { seconds, age_ms }: peer::AccountsRequest,
 ) -> peer::AccountsReply {
-    let (window, history) = (ledger.window(now_ms, seconds), ledger.history(now_ms));
+    let window = match age_ms {
+        Some(age_ms) => ledger.window_of_age(now_ms, age_ms),
+        None => ledger.window(now_ms, seconds),
+    };
+    let history = ledger.history(now_ms);
     let slow = ledger.slowest(now_ms);
     drop(ledger);
     let clients = window.clients(CLIENTS_MAX).into_iter().map(|line| pb::ClientUsage {
@@ -169,13 +173,21 @@ pub(super) fn accounts_of(
             .collect(),
         slow: slow.iter().map(slow_request).collect(),
         missing: Vec::new(),
+        keys: window.keys(KEYS_MAX).map(key_usage).collect(),
+        directories: window.directories(KEYS_MAX).map(key_usage).collect(),
+        begun_ms: age_ms.map_or(0, |_| window.begun_ms.max(1)),
     };
     peer::AccountsReply { load: Some(load), latencies: latencies.collect() }
 }
 
 fn usage(usage: Usage, watches: u64) -> pb::Usage {
-    let Usage { requests, bytes_in, bytes_out, refusals, waiting_us, cost } = usage;
-    pb::Usage { requests, bytes_in, bytes_out, refusals, waiting_us, watches, cost }
+    let Usage { requests, bytes_in, bytes_out, refusals, waiting_us, writes, cost } = usage;
+    pb::Usage { requests, bytes_in, bytes_out, refusals, waiting_us, watches, cost, writes }
+}
+
+fn key_usage((key, used): (&[u8], Usage)) -> pb::KeyUsage {
+    let (key, usage) = (Bytes::copy_from_slice(key), Some(usage(used, 0)));
+    pb::KeyUsage { key, usage, ..pb::KeyUsage::default() }
 }
 
 fn client(client: &Client) -> pb::Client {

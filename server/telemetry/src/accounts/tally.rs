@@ -4,19 +4,19 @@
 //! thread. At other times they have no effect. They read no clock: the tally does, when the call is woken, and counts the
 //! time for the step in which the call was suspended.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::time::Instant;
 
 use super::micros;
-use crate::ledger::{Charge, Prefix, Step, Steps};
+use crate::ledger::{Charge, Key, Prefix, Step, Steps};
 
 thread_local! {
     // Changed in place: copying it right after a change of one field stalls the CPU.
     static MARKS: RefCell<Marks> = const { RefCell::new(Marks::NONE) };
-    static PREFIX: Cell<Option<Prefix>> = const { Cell::new(None) };
+    static KEY: RefCell<Key> = const { RefCell::new(Key::EMPTY) };
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -25,13 +25,13 @@ struct Marks {
     keys: u64,
     bytes_in: u64,
     writes: u64,
-    /// Whether the call has set `PREFIX`.
-    names_prefix: bool,
+    /// Whether the call has set `KEY`.
+    names_key: bool,
 }
 
 impl Marks {
     const NONE: Self =
-        Self { step: Step::Processing, keys: 0, bytes_in: 0, writes: 0, names_prefix: false };
+        Self { step: Step::Processing, keys: 0, bytes_in: 0, writes: 0, names_key: false };
 }
 
 #[inline]
@@ -86,14 +86,16 @@ pub fn wrote() {
 /// The running call is about this key.
 #[inline]
 pub fn about(key: &[u8]) {
-    PREFIX.set(Some(Prefix::of(key)));
-    mark(|marks| marks.names_prefix = true);
+    KEY.with_borrow_mut(|kept| kept.set(key));
+    mark(|marks| marks.names_key = true);
 }
 
 /// What a call has done so far.
 #[derive(Debug)]
 pub struct Tally {
     marks: Marks,
+    key: Key,
+    /// `None` until the call has named a key.
     prefix: Option<Prefix>,
     steps: Steps,
     /// The time up to this moment is in `steps`.
@@ -106,7 +108,7 @@ impl Tally {
     #[must_use]
     pub fn new(begun: Instant) -> Self {
         let (marks, steps) = (Marks::NONE, Steps::default());
-        Self { marks, prefix: None, steps, since: begun, is_suspended: false }
+        Self { marks, key: Key::EMPTY, prefix: None, steps, since: begun, is_suspended: false }
     }
 
     /// Polls a future of the call.
@@ -121,8 +123,9 @@ impl Tally {
         mark(|outer| std::mem::swap(outer, &mut self.marks));
         let polled = future.poll(context);
         mark(|own| std::mem::swap(own, &mut self.marks));
-        if std::mem::take(&mut self.marks.names_prefix) {
-            self.prefix = PREFIX.get();
+        if std::mem::take(&mut self.marks.names_key) {
+            KEY.with_borrow(|key| self.key.set(key.as_bytes()));
+            self.prefix = Some(Prefix::of(self.key.as_bytes()));
         }
         self.is_suspended = polled.is_pending();
         polled
@@ -138,6 +141,12 @@ impl Tally {
     pub fn lap(&mut self, now: Instant) {
         self.steps.add(self.marks.step, micros(now.saturating_duration_since(self.since)));
         self.since = now;
+    }
+
+    /// The key that the call is about.
+    #[must_use]
+    pub fn key(&self) -> Option<&Key> {
+        self.prefix.is_some().then_some(&self.key)
     }
 
     /// The prefix of the key that the call is about.

@@ -1,6 +1,7 @@
-//! The usage of all clients, or of all prefixes, in the running and the past periods of each tier.
+//! The usage of all names of one kind, such as clients, in the running and the past periods of each tier.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::table::{Name, Table, heaviest};
@@ -29,6 +30,15 @@ impl Tier {
         past.truncate(self.kept - 1);
         past.push_front(period);
     }
+}
+
+/// Consecutive periods of one tier.
+#[derive(Debug)]
+pub(super) struct Periods {
+    pub(super) tier: usize,
+    pub(super) has_running: bool,
+    /// Zero is the one that ended last.
+    pub(super) past: Range<usize>,
 }
 
 /// The usage of one name in one period.
@@ -139,12 +149,12 @@ impl Book {
         sums.collect()
     }
 
-    /// The running period of a tier, and so many past ones.
-    pub(super) fn pages(&self, tier: usize, periods: usize) -> Pages {
-        let past = self.past[tier].iter().take(periods).cloned();
-        let watchers = self.watchers.entries().iter();
+    /// Periods of a tier. Open watches are known only for the running one.
+    pub(super) fn pages(&self, Periods { tier, has_running, past }: &Periods) -> Pages {
+        let past = self.past[*tier].iter().take(past.end).skip(past.start).cloned();
+        let watchers = self.watchers.entries().iter().filter(|_| *has_running);
         Pages {
-            periods: past.chain([self.running(tier)]).collect(),
+            periods: past.chain(has_running.then(|| self.running(*tier))).collect(),
             watches: watchers.map(|entry| (Arc::clone(&entry.name), entry.rank)).collect(),
         }
     }

@@ -13,6 +13,8 @@ use super::usage::Usage;
 /// The usage in the last seconds or minutes.
 #[derive(Debug)]
 pub struct Window {
+    /// The begin of its first period.
+    pub begun_ms: u64,
     /// The time that it covers.
     pub covered_ms: u64,
     /// The exact sum, with all clients and prefixes that were not kept.
@@ -21,6 +23,8 @@ pub struct Window {
     pub watches: u64,
     pub(super) clients: Pages,
     pub(super) prefixes: Pages,
+    pub(super) directories: Pages,
+    pub(super) keys: Pages,
 }
 
 /// The usage of a client or a prefix in a window.
@@ -47,6 +51,16 @@ impl Window {
     #[must_use]
     pub fn prefixes(&self, count: usize) -> Vec<Line<Prefix>> {
         self.prefixes.ranking(count).into_iter().map(|row| line(row, Prefix::from_bytes)).collect()
+    }
+
+    /// So many directories, the highest cost first.
+    pub fn directories(&self, count: usize) -> impl Iterator<Item = (&[u8], Usage)> {
+        self.directories.ranking(count).into_iter().map(|(name, (sum, _))| (&**name, sum.usage))
+    }
+
+    /// So many keys, the highest cost first.
+    pub fn keys(&self, count: usize) -> impl Iterator<Item = (&[u8], Usage)> {
+        self.keys.ranking(count).into_iter().map(|(name, (sum, _))| (&**name, sum.usage))
     }
 }
 

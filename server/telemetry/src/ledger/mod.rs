@@ -1,23 +1,24 @@
-//! The ledger: the last hour of a member's requests, by client and by prefix, in limited memory. It is pure: callers pass
-//! the time, in milliseconds since 1970.
+//! The ledger: the last hour of a member's requests, by client, prefix, directory and key, in limited memory. It is pure:
+//! callers pass the time, in milliseconds since 1970.
 //!
 //! ```text
-//!   period   kept   clients   prefixes
-//!   running         2,048     1,024      the lighter half goes when there are more (table)
-//!   1 s      5      1,024     256        the heaviest of each period (book)
-//!   10 s     6      512       128
-//!   1 min    60     64        64
-//!   10 s     359    -         24         with totals and latencies, for charts (excerpt)
-//!   ever            -         1,024      only the number of writes, for a counter
+//!   period   kept   clients   prefixes   directories; keys
+//!   running         2,048     1,024      256      the lighter half goes when there are more (table)
+//!   1 s      5      1,024     256        64       the heaviest of each period (book)
+//!   10 s     6      512       128        64
+//!   1 min    60     64        64         16
+//!   10 s     359    -         24         -        with totals and latencies, for charts (excerpt)
+//!   ever            -         1,024      -        only the number of writes, for a counter
 //! ```
 //!
 //! Totals are exact. The usage of a client or a prefix is never too high; it lacks the periods in which it was too light to
-//! be kept. Periods end when the ledger is next used, so it needs no timer.
+//! be kept. That of a directory or a key comes from a sample. Periods end when the ledger is next used, so it needs no timer.
 
 mod book;
 mod excerpt;
 mod latency;
 mod names;
+mod sample;
 mod slow;
 mod table;
 #[cfg(test)]
@@ -27,10 +28,12 @@ mod usage;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use self::book::{Book, Sum, TIERS, Tier};
+use self::book::{Book, Periods, Sum, TIERS, Tier};
 pub use self::excerpt::{History, Interval, Line, Window, hottest};
 pub use self::latency::Latencies;
-pub use self::names::{Client, NAME_BYTES_MAX, Prefix, directories, is_innermost};
+use self::names::hash;
+pub use self::names::{Client, Key, NAME_BYTES_MAX, Prefix, directories, is_innermost};
+use self::sample::Sampler;
 use self::slow::Slowest;
 pub use self::slow::{SLOW_REQUESTS, SlowRequest, Step, Steps, Timing};
 use self::table::{Name, Table, heaviest};
@@ -50,6 +53,9 @@ pub const CLIENTS_MAX: usize = 2048;
 
 /// The prefixes that are followed at a time.
 pub const PREFIXES_MAX: usize = 1024;
+
+/// The keys, and the directories, that are followed at a time.
+pub const KEYS_MAX: usize = 256;
 
 /// The prefixes that are kept of each interval of the history.
 const HEAT_PREFIXES: usize = 24;
@@ -76,6 +82,9 @@ pub struct Ledger {
     past: [VecDeque<Usage>; TIERS.len()],
     clients: Book,
     prefixes: Book,
+    directories: Book,
+    keys: Book,
+    sampler: Sampler,
     /// The writes below each prefix since the ledger began.
     writes: Table<u64>,
     /// Of the running interval.
@@ -99,6 +108,9 @@ impl Ledger {
             past: Default::default(),
             clients: Book::new(CLIENTS_MAX, [1024, 512, 64]),
             prefixes: Book::new(PREFIXES_MAX, [256, 128, 64]),
+            directories: Book::new(KEYS_MAX, [64, 64, 16]),
+            keys: Book::new(KEYS_MAX, [64, 64, 16]),
+            sampler: Sampler::default(),
             writes: Table::new(PREFIXES_MAX),
             latencies: Latencies::default(),
             intervals: VecDeque::new(),
@@ -138,6 +150,19 @@ impl Ledger {
         }
     }
 
+    /// Counts the request that was charged last for its key, and for the directory of that key.
+    pub fn charge_key(&mut self, key: &Key, charge: &Charge) {
+        let usage = Usage::from(charge);
+        let Some(weight) = self.sampler.weight(usage.cost) else { return };
+        let (key, usage) = (key.as_bytes(), usage.times(weight));
+        let directory = &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)];
+        self.directories.charge((hash(directory), directory), None, &usage);
+        // A list begins at its directory.
+        if key != directory {
+            self.keys.charge((hash(key), key), None, &usage);
+        }
+    }
+
     /// Counts a watch until [`Self::close_watch`].
     pub fn open_watch(&mut self, now_ms: u64, client: &Client, prefix: &Prefix) {
         self.advance(now_ms);
@@ -165,14 +190,51 @@ impl Ledger {
         let running_ms = self.now_ms % period_ms;
         let periods = wanted_ms.saturating_sub(running_ms).div_ceil(period_ms);
         let periods = usize::try_from(periods).unwrap_or(kept).min(kept);
-        let mut total = self.running_total(tier);
-        self.past[tier].iter().take(periods).for_each(|period| total.add(period));
+        self.excerpt(&Periods { tier, has_running: true, past: 0..periods })
+    }
+
+    /// The usage in the interval that was running so long ago, or in its minute if the interval is forgotten.
+    pub fn window_of_age(&mut self, now_ms: u64, age_ms: u64) -> Window {
+        self.advance(now_ms);
+        self.charge_watches(self.now_ms);
+        let then_ms = self.now_ms.saturating_sub(age_ms);
+        let ended = |tier: usize| {
+            let period_ms = TIERS[tier].period_ms;
+            usize::try_from(self.now_ms / period_ms - then_ms / period_ms).unwrap_or(usize::MAX)
+        };
+        let is_kept = ended(INTERVAL_TIER) <= TIERS[INTERVAL_TIER].kept;
+        let tier = if is_kept { INTERVAL_TIER } else { TIERS.len() - 1 };
+        let past = ended(tier).saturating_sub(1)..ended(tier);
+        self.excerpt(&Periods { tier, has_running: past.is_empty(), past })
+    }
+
+    fn excerpt(&self, periods: &Periods) -> Window {
+        let Periods { tier, has_running, ref past } = *periods;
+        let period_ms = TIERS[tier].period_ms;
+        let before = |count: usize| {
+            (self.now_ms - self.now_ms % period_ms)
+                .saturating_sub(period_ms.saturating_mul(count as u64))
+        };
+        let (begun_ms, ended_ms) = match has_running {
+            true => (before(past.end), self.now_ms),
+            false => (before(past.end), before(past.start)),
+        };
+        let mut total = if has_running { self.running_total(tier) } else { Usage::default() };
+        self.past[tier].iter().take(past.end).skip(past.start).for_each(|it| total.add(it));
+        let is_kept = past.end <= TIERS[tier].kept;
         Window {
-            covered_ms: (running_ms + periods as u64 * period_ms).min(self.now_ms - self.begun_ms),
+            begun_ms,
+            covered_ms: if is_kept {
+                ended_ms.saturating_sub(begun_ms.max(self.begun_ms))
+            } else {
+                0
+            },
             total,
-            watches: self.watches,
-            clients: self.clients.pages(tier, periods),
-            prefixes: self.prefixes.pages(tier, periods),
+            watches: if has_running { self.watches } else { 0 },
+            clients: self.clients.pages(periods),
+            prefixes: self.prefixes.pages(periods),
+            directories: self.directories.pages(periods),
+            keys: self.keys.pages(periods),
         }
     }
 
@@ -217,6 +279,7 @@ impl Ledger {
     fn end_periods(&mut self) {
         let mut ended_ms = self.ends_ms;
         self.charge_watches(ended_ms);
+        self.sampler.end_second();
         for (at, tier) in TIERS.into_iter().enumerate() {
             if !ended_ms.is_multiple_of(tier.period_ms) {
                 break;
@@ -226,8 +289,11 @@ impl Ledger {
             if let Some(coarser) = self.running.get_mut(at + 1) {
                 coarser.add(&total);
             }
-            self.clients.seal(at);
-            self.prefixes.seal(at);
+            for book in
+                [&mut self.clients, &mut self.prefixes, &mut self.directories, &mut self.keys]
+            {
+                book.seal(at);
+            }
             if at == INTERVAL_TIER {
                 let rows = self.prefixes.last(at);
                 let interval = self.interval(ended_ms - INTERVAL_MS, ended_ms, total, rows);

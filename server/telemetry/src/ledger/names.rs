@@ -48,9 +48,7 @@ impl<const N: usize> Inline<N> {
             bytes[length..length + part.len()].copy_from_slice(part);
             length += part.len();
         }
-        let mut hasher = DefaultHasher::new();
-        hasher.write(&bytes[..length]);
-        Self { hash: hasher.finish(), length: short(length), bytes }
+        Self { hash: hash(&bytes[..length]), length: short(length), bytes }
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
@@ -78,6 +76,38 @@ impl Prefix {
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
+}
+
+/// The first bytes of a key. It has no hash, because only a sample of keys is looked up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Key {
+    length: u8,
+    bytes: [u8; u8::MAX as usize],
+}
+
+impl Key {
+    /// The empty key.
+    pub const EMPTY: Self = Self { length: 0, bytes: [0; u8::MAX as usize] };
+
+    /// Changes it in place.
+    #[inline]
+    pub fn set(&mut self, key: &[u8]) {
+        self.length = short(key.len());
+        self.bytes[..self.length.into()].copy_from_slice(&key[..self.length.into()]);
+    }
+
+    /// The key itself.
+    #[inline]
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..self.length.into()]
+    }
+}
+
+pub(super) fn hash(name: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(name);
+    hasher.finish()
 }
 
 /// A user, a certificate and an address. All connections that agree in them are one client.

@@ -33,6 +33,43 @@ fn timing(took_us: u64) -> Timing {
 
 fn request(ledger: &mut Ledger, now_ms: u64, client: &Client, key: &str) {
     ledger.charge(now_ms, client, Some(&Prefix::of(key.as_bytes())), &REQUEST, None);
+    let mut whole = Key::EMPTY;
+    whole.set(key.as_bytes());
+    ledger.charge_key(&whole, &REQUEST);
+}
+
+#[test]
+fn a_sample_finds_a_hot_key_that_alternates_with_new_ones() {
+    let mut ledger = Ledger::new(START);
+    for number in 0..200_000 {
+        let key =
+            if number % 2 == 0 { "/a/b/c/hot".to_owned() } else { format!("/a/b/d/{number}") };
+        request(&mut ledger, START + number / 50, &user("u"), &key);
+    }
+    let window = ledger.window(START + 4000, 5);
+    let (hot, usage) = window.keys(1).next().unwrap();
+    assert!(hot == b"/a/b/c/hot" && usage.writes.abs_diff(100_000) < 5000, "{usage:?}");
+    let filled = window.directories(2).find(|(name, _)| *name == b"/a/b/d/").unwrap().1;
+    assert!(filled.writes.abs_diff(100_000) < 5000, "{filled:?}");
+}
+
+#[test]
+fn a_past_time_has_only_the_requests_of_its_period() {
+    let mut ledger = Ledger::new(START);
+    for (second, key) in [(10, "early"), (100, "later"), (570, "recent"), (599, "last")] {
+        request(&mut ledger, START + second * 1000, &user(key), key);
+    }
+    let mut at = |second: u64| {
+        let window = ledger.window_of_age(START + 600_000, 600_000 - second * 1000);
+        let keys = window.keys(9).map(|(key, _)| String::from_utf8_lossy(key).into_owned());
+        (String::from_iter(keys), window.total.requests, window.covered_ms)
+    };
+    assert_eq!(at(0), ("early".to_owned(), 1, 56_600));
+    assert_eq!(at(60), ("later".to_owned(), 1, 60_000));
+    assert_eq!(at(200), (String::new(), 0, 60_000));
+    assert_eq!(at(571), ("recent".to_owned(), 1, 10_000));
+    assert_eq!(at(600), ("last".to_owned(), 1, 3400));
+    assert_eq!(ledger.window_of_age(START + 600_000, u64::MAX).covered_ms, 0);
 }
 
 #[test]
@@ -206,6 +243,9 @@ fn very_many_names_take_limited_memory_and_hide_no_heavy_client() {
                     );
                     let prefix = Prefix::of(format!("/{number}{long}/").as_bytes());
                     ledger.charge(now, &client, Some(&prefix), &REQUEST, Some(&timing(at)));
+                    let mut key = Key::EMPTY;
+                    key.set(format!("/{number}{long}{long}{long}/{long}").as_bytes());
+                    ledger.charge_key(&key, &REQUEST);
                     if names > 30 && at % 8 == 0 {
                         ledger.open_watch(now, &client, &prefix);
                     }
@@ -216,7 +256,7 @@ fn very_many_names_take_limited_memory_and_hide_no_heavy_client() {
             }
         }
     });
-    assert!(memory.bytes_max < 8 << 20, "{memory:?}");
+    assert!(memory.bytes_max < 10 << 20, "{memory:?}");
     let mut ledger = kept.unwrap();
     for seconds in [5, 60, 3600] {
         let window = ledger.window(now, seconds);

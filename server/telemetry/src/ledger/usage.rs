@@ -37,17 +37,18 @@ pub struct Usage {
     pub bytes_out: u64,
     pub refusals: u64,
     pub waiting_us: u64,
+    pub writes: u64,
     /// The bytes, plus [`CALL_COST`], [`KEY_COST`] and [`WATCH_COST`] for each request, key and open watch.
     pub cost: u64,
 }
 
 impl From<&Charge> for Usage {
     fn from(charge: &Charge) -> Self {
-        let Charge { requests, bytes_in, bytes_out, refusals, waiting_us, keys, .. } = *charge;
+        let Charge { requests, bytes_in, bytes_out, refusals, waiting_us, keys, writes } = *charge;
         let cost = (bytes_in.saturating_add(bytes_out))
             .saturating_add(requests.saturating_mul(CALL_COST))
             .saturating_add(keys.saturating_mul(KEY_COST));
-        Self { requests, bytes_in, bytes_out, refusals, waiting_us, cost }
+        Self { requests, bytes_in, bytes_out, refusals, waiting_us, writes, cost }
     }
 }
 
@@ -66,7 +67,16 @@ impl Usage {
         self.bytes_out = self.bytes_out.saturating_add(other.bytes_out);
         self.refusals = self.refusals.saturating_add(other.refusals);
         self.waiting_us = self.waiting_us.saturating_add(other.waiting_us);
+        self.writes = self.writes.saturating_add(other.writes);
         self.cost = self.cost.saturating_add(other.cost);
+    }
+
+    pub(super) fn times(&self, factor: u64) -> Self {
+        let Self { requests, bytes_in, bytes_out, refusals, waiting_us, writes, cost } = *self;
+        let [requests, bytes_in, bytes_out, refusals, waiting_us, writes, cost] =
+            [requests, bytes_in, bytes_out, refusals, waiting_us, writes, cost]
+                .map(|it| it.saturating_mul(factor));
+        Self { requests, bytes_in, bytes_out, refusals, waiting_us, writes, cost }
     }
 }
 

@@ -1,7 +1,9 @@
 //! A ranking as JSON for programs; pure. Unknown values are null.
 
 use bytes::Bytes;
-use kvd_client::proto::insight::{Client, ClientUsage, Missing, Size, SlowRequest, Usage};
+use kvd_client::proto::insight::{
+    Client, ClientUsage, KeyUsage, Missing, Size, SlowRequest, Usage,
+};
 use serde_json::{Value, json};
 
 use super::ranking::{Prefix, Ranking, Rows, ratio};
@@ -34,6 +36,19 @@ pub(super) fn ranking(ranking: &Ranking) -> Value {
             all["size"] = total.as_ref().ok().map(size).into();
             all["size_error"] = total.as_ref().err().cloned().into();
         }
+        Rows::Keys { culprit, keys, directories } => {
+            let row = |it: &KeyUsage| {
+                let mut fields = Value::from_iter(own_json::object([("key", &it.key)]));
+                fields["usage"] = it.usage.map(|it| usage(ranking, &it)).into();
+                for (name, text) in [("kind", &it.kind), ("writer", &it.writer)] {
+                    fields[name] = Some(text.clone()).filter(|text| !text.is_empty()).into();
+                }
+                fields
+            };
+            all["culprit"] = culprit.clone().into();
+            all["keys"] = keys.iter().map(row).collect();
+            all["directories"] = directories.iter().map(row).collect();
+        }
     }
     all
 }
@@ -43,6 +58,7 @@ fn usage(ranking: &Ranking, usage: &Usage) -> Value {
         "share": ranking.share(usage),
         "cost_per_second": ranking.per_second(usage.cost),
         "requests_per_second": ranking.per_second(usage.requests),
+        "writes_per_second": ranking.per_second(usage.writes),
         "bytes_in_per_second": ranking.per_second(usage.bytes_in),
         "bytes_out_per_second": ranking.per_second(usage.bytes_out),
         "refusals_per_second": ranking.per_second(usage.refusals),

@@ -1,4 +1,4 @@
-//! `top --by`: the clients or prefixes that cause the load of a cluster, from the accounts that kvd's members keep.
+//! `top --by`: the clients, prefixes or keys that cause the load of a cluster, from the accounts that kvd's members keep.
 
 mod json;
 mod ranking;
@@ -33,6 +33,7 @@ const SIZES_MAX: u32 = 1000;
 pub(super) enum By {
     Client,
     Prefix,
+    Key,
 }
 
 /// Asks for a ranking.
@@ -54,12 +55,14 @@ impl Reader {
 
     pub(super) async fn read(&self) -> Result<Ranking, Failure> {
         // More than are shown, because a busy prefix may be small, and a large one may be almost idle.
-        let load = self.client.load(LoadRequest { seconds: self.seconds, limit: LOADS_MAX });
+        let load =
+            self.client.load(LoadRequest { seconds: self.seconds, limit: LOADS_MAX, at_ms: 0 });
         let sizes = SizesRequest { limit: SIZES_MAX };
         let sizes = OptionFuture::from((self.by == By::Prefix).then(|| self.client.sizes(sizes)));
         let (load, sizes) = tokio::join!(load, sizes);
         let load = load.map_err(failure)?;
         Ok(match sizes {
+            None if self.by == By::Key => Ranking::of_keys(load, self.limit),
             None => Ranking::of_clients(load, self.limit),
             Some(sizes) => {
                 Ranking::of_prefixes(load, sizes.map_err(|it| it.to_string()), self.limit)

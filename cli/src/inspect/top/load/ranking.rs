@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kvd_client::proto::insight::{
-    ClientUsage, LoadReply, Missing, Size, SizesReply, SlowRequest, Usage,
+    ClientUsage, KeyUsage, LoadReply, Missing, Size, SizesReply, SlowRequest, Usage,
 };
+use kvd_inspect::culprit::{Piece, culprit};
 
 /// The slow requests that are shown.
 const SLOW_MAX: usize = 5;
@@ -24,6 +25,11 @@ pub(super) enum Rows {
     Clients(Vec<ClientUsage>),
     /// With the size of all keys, or the reason why no size is known.
     Prefixes(Vec<Prefix>, Result<Size, String>),
+    Keys {
+        culprit: String,
+        keys: Vec<KeyUsage>,
+        directories: Vec<KeyUsage>,
+    },
 }
 
 /// A prefix. Its usage or its size is `None` if the member does not list it, because it is zero or too small.
@@ -38,6 +44,15 @@ impl Ranking {
     pub(super) fn of_clients(load: LoadReply, limit: usize) -> Self {
         let clients = load.clients.iter().take(limit).cloned().collect();
         Self::new(load, Rows::Clients(clients))
+    }
+
+    pub(super) fn of_keys(load: LoadReply, limit: usize) -> Self {
+        // Without the clients, the sentence is about keys.
+        let load = LoadReply { clients: Vec::new(), ..load };
+        let culprit = culprit(&load).iter().map(Piece::text).collect();
+        let [keys, directories] =
+            [&load.keys, &load.directories].map(|rows| rows.iter().take(limit).cloned().collect());
+        Self::new(load, Rows::Keys { culprit, keys, directories })
     }
 
     /// The busiest prefixes, then those of the largest ones that are not among them; at most `limit` of each.
@@ -99,6 +114,7 @@ pub(super) mod tests {
             waiting_us: 5000 * times,
             watches: times,
             cost: 1000 * times,
+            writes: 50 * times,
         })
     }
 
@@ -152,7 +168,7 @@ pub(super) mod tests {
     fn the_limit_counts_for_the_busiest_and_for_the_largest() {
         let shown = |limit| match Ranking::of_prefixes(load(), Ok(sizes()), limit).rows {
             Rows::Prefixes(rows, _) => Vec::from_iter(rows.into_iter().map(|row| row.prefix)),
-            Rows::Clients(_) => Vec::new(),
+            Rows::Clients(_) | Rows::Keys { .. } => Vec::new(),
         };
         assert_eq!(shown(1), [&b"/a\xff/"[..], b"/idle/"]);
         assert_eq!(shown(2), [&b"/a\xff/"[..], b"", b"/c/", b"/idle/"]);

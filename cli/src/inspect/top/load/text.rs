@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use kvd_client::proto::insight::{Client, ClientUsage, Size, SlowRequest, Usage};
+use kvd_client::proto::insight::{Client, ClientUsage, KeyUsage, Size, SlowRequest, Usage};
 use kvd_inspect::text;
 
 use super::ranking::{Prefix, Ranking, Rows, ratio};
@@ -53,6 +53,14 @@ pub(super) fn lines(ranking: &Ranking) -> Vec<Line> {
     lines.extend(match &ranking.rows {
         Rows::Clients(clients) => of_clients(ranking, clients),
         Rows::Prefixes(prefixes, _) => of_prefixes(ranking, prefixes),
+        Rows::Keys { culprit, keys, directories } => {
+            let mut lines =
+                vec![line(Tone::Plain, culprit.clone()), line(Tone::Plain, String::new())];
+            lines.extend(of_keys(ranking, "KEY", keys));
+            lines.push(line(Tone::Plain, String::new()));
+            lines.extend(of_keys(ranking, "DIRECTORY", directories));
+            lines
+        }
     });
     if !ranking.slow.is_empty() {
         lines.push(line(Tone::Plain, String::new()));
@@ -96,6 +104,22 @@ fn of_prefixes(ranking: &Ranking, prefixes: &[Prefix]) -> Vec<Line> {
         (Tone::Plain, cells)
     };
     table(&[&[("PREFIX", true)], &USAGE[..], &SIZE].concat(), prefixes.iter().map(row))
+}
+
+/// The key stands last, because its end tells most, and must not be cut.
+fn of_keys(ranking: &Ranking, title: &'static str, rows: &[KeyUsage]) -> Vec<Line> {
+    let row = |it: &KeyUsage| {
+        let used = it.usage.unwrap_or_default();
+        let [share, requests, bytes_in, bytes_out, ..] = usage(ranking, &used);
+        let [_, writes, ..] = usage(ranking, &Usage { requests: used.writes, ..used });
+        let mut key = if it.key.is_empty() { prefix(b"") } else { text::distinct(&it.key) };
+        if !it.writer.is_empty() {
+            key += &format!("  last changed by {}", name(it.writer.as_bytes()));
+        }
+        (Tone::Plain, vec![share, requests, writes, bytes_in, bytes_out, key])
+    };
+    let columns = [USAGE[0], USAGE[1], ("WRITES/S", false), USAGE[2], USAGE[3], (title, true)];
+    table(&columns, rows.iter().map(row))
 }
 
 fn usage(ranking: &Ranking, usage: &Usage) -> [String; USAGE.len()] {
