@@ -112,7 +112,7 @@ impl Comparison {
             }
             self.name_the_odd(&told, &verdict);
             self.consider_alarm(&verdict).await;
-            if is_unanimous(&told, &voters, &verdict) {
+            if is_unanimous(&told, &voters, &verdict) && self.cluster.leads() {
                 // The majority only answered late, or an operator repaired the other members: writes may continue.
                 self.set_alarm(false).await;
             }
@@ -228,7 +228,7 @@ impl Comparison {
         self.odd_members.send_replace(still);
     }
 
-    /// Stops all writes, as leader, if no majority decides which state is right.
+    /// Stops all writes if no majority decides which state is right.
     async fn consider_alarm(&mut self, verdict: &Verdict) {
         let now = Instant::now();
         let since = match verdict.undecided {
@@ -252,13 +252,17 @@ impl Comparison {
                  their member directories and start them"
             );
         }
-        self.set_alarm(true).await;
+        // An idle leader does not compare after a restart that was too quick for it to notice, so any member that has heard
+        // all sides raises the alarm. Only the leader judges that a voter is silent.
+        if verdict.split.is_some() || self.cluster.leads() {
+            self.set_alarm(true).await;
+        }
     }
 
-    /// Raises or clears the alarm that names no member. Only the leader does.
+    /// Raises or clears the alarm that names no member.
     async fn set_alarm(&self, raise: bool) {
         let is_raised = self.cluster.view().alarms().contains(&(MemberId(0), AlarmKind::Corrupt));
-        if is_raised == raise || !self.cluster.leads() {
+        if is_raised == raise {
             return;
         }
         let alarm = AlarmChange { raise, member: MemberId(0), kind: AlarmKind::Corrupt };
