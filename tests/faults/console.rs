@@ -52,7 +52,7 @@ fn screens_show_the_cluster_also_without_a_quorum() -> Result<()> {
     fill(&cluster, &keys)?;
     let url = &cluster.endpoints()[0];
     page(url, "", &["3 of 3 voters answer", "m0", "m1", "m2", "Leaders"])?;
-    page(url, "load?over=3600", &["causes", "<svg", "Prefixes over time", "/app/"])?;
+    page(url, "load?over=3600", &["% of the writes", "<svg", "Prefixes over time", "/app/"])?;
     let tree = page(url, "keys?prefix=/app/", &["&lt;img onerror=x&gt;", "large", "\\xff"])?;
     ensure!(!tree.contains("<img onerror"));
     ensure!(!page(url, "keys?prefix=/app/&at=2", &["at revision 2"])?.contains("large<"));

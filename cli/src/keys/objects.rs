@@ -46,7 +46,7 @@ impl Objects {
         }
         let mut lines = String::new();
         if let Some(writer) = is.as_ref().map(Object::writer).filter(|it| !it.is_empty()) {
-            lines += &format!("# last changed by {}\n", key(writer.as_bytes()));
+            lines += &format!("# newest manager: {}\n", key(writer.as_bytes()));
         }
         if is.as_ref().is_some_and(Object::has_only_metadata) {
             lines += "# only the metadata is compared, because kvd cannot decode this kind\n";

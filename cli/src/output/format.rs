@@ -92,7 +92,9 @@ impl Format {
 
     /// The format that `-o` names.
     pub(crate) fn own(name: &str) -> Result<Self, Failure> {
-        let unknown = || Failure::bad_feature(format!("unsupported output {name:?}: use json"));
+        let other = if name == "yaml" { ", or --yaml of `get` and `history`" } else { "" };
+        let unknown =
+            || Failure::bad_feature(format!("unsupported output {name:?}: use json{other}"));
         (name == "json").then_some(Self::Own).ok_or_else(unknown)
     }
 

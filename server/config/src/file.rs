@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(error("name: [").lines().count(), 1, "{}", error("name: ["));
         assert!(error("- a").contains("no keys"));
         let cases = [
-            ("watch-progress-notify-interval: 5s", "a number of nanoseconds"),
+            ("watch-progress-notify-interval: soon", "a number of nanoseconds"),
             ("strict-reconfig-check: maybe", "expected true or false"),
             ("quota-backend-bytes: \"4\"", "expected a whole number, without quotes"),
             ("quota-backend-bytes: 1.5", "expected a whole number"),

@@ -116,7 +116,7 @@ fn unreadable_lines_are_refused() {
     );
     assert!(usage_error("--listen-peer-urls=ftp://a:1").contains("URL scheme must be http"));
     assert_eq!(invalid("--pre-vote true"), "\"true\" is not a valid flag");
-    assert_eq!(invalid("serve"), "\"serve\" is not a valid flag");
+    assert!(invalid("serve").starts_with("\"serve\" is not a valid flag; `kvd` alone starts"));
     let error = ConfigError::Usage("x".into());
     assert_eq!(error.exit_code(), 2);
     assert_eq!(error.report().lines().count(), 1, "{}", error.report());
@@ -127,7 +127,9 @@ fn help_and_version_are_printed() {
     for line in ["-h", "--help", "help", "--name x --help"] {
         assert!(matches!(parse_with(line, &[]), Ok(Invocation::Print(_))), "{line}");
     }
-    for line in ["--version", "version", "-V"] {
+    let Ok(Invocation::Print(own)) = parse_with("version", &[]) else { panic!() };
+    assert!(own.starts_with("kvd 0."), "{own}");
+    for line in ["--version", "-V"] {
         let Ok(Invocation::Print(version)) = parse_with(line, &[]) else { panic!("{line}") };
         assert_eq!(version.lines().next(), Some("etcd Version: 3.6.14"));
         assert_eq!(version.lines().count(), 4);

@@ -9,6 +9,13 @@ use kvd_proto::insight::{ClientUsage, KeyUsage, LoadReply, Usage};
 use crate::kubernetes::Place;
 use crate::text;
 
+/// The ledger's cost of a request apart from its bytes. A write of Kubernetes may come with two reads, so writes count as
+/// the cause from a third of the cost on.
+const WRITE_COST: u64 = 2 << 10;
+
+/// Below this share, the busiest cause is no culprit.
+const CULPRIT_PERCENT_MIN: u64 = 30;
+
 /// A piece of the sentence. Its text is escaped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
@@ -76,8 +83,12 @@ fn of_client(first: &ClientUsage, total: Usage) -> Vec<Piece> {
 fn of_keys(load: &LoadReply) -> Option<Vec<Piece>> {
     let busiest = load.prefixes.first()?;
     let (prefix, all) = (&busiest.prefix, busiest.usage?);
-    // A write of Kubernetes may come with two reads.
-    let is_written = all.writes > 0 && all.writes.saturating_mul(3) >= all.requests;
+    // Watches repeat each write, so only the calls with one response tell whether reads or writes cost more.
+    let calls =
+        load.directories.iter().filter(|it| it.key.starts_with(prefix)).filter_map(|it| it.usage);
+    let cost_of_calls = calls.map(|it| it.cost).fold(0, u64::saturating_add);
+    let writing = all.writes.saturating_mul(WRITE_COST).saturating_add(all.bytes_in);
+    let is_written = all.writes > 0 && writing.saturating_mul(3) >= cost_of_calls;
     let weight =
         |usage: Option<Usage>| usage.map_or(0, |it| if is_written { it.writes } else { it.cost });
     let most = |rows: &[KeyUsage]| {
@@ -91,11 +102,16 @@ fn of_keys(load: &LoadReply) -> Option<Vec<Piece>> {
     let found =
         found.unwrap_or(KeyUsage { key: prefix.clone(), usage: Some(all), ..KeyUsage::default() });
 
-    let (mut sentence, is_plural) = subject(&found, is_key, !is_written && all.requests > 0);
+    let is_read =
+        found.usage.is_some_and(|it| !is_written && it.writes.saturating_mul(3) < it.requests);
+    let (mut sentence, is_plural) = subject(&found, is_key, is_read);
     let (verb, share) = (
         if is_plural { "cause" } else { "causes" },
         percent(weight(found.usage), weight(load.total)),
     );
+    if share < CULPRIT_PERCENT_MIN {
+        sentence.insert(0, words("Nothing stands out. "));
+    }
     let whole = if is_written { "writes" } else { "load" };
     sentence.push(words(format!(" {verb} {share} % of the {whole}")));
     // The hottest keys of a directory stand for it only if they agree.
@@ -137,7 +153,7 @@ fn subject(found: &KeyUsage, is_key: bool, is_read: bool) -> (Vec<Piece>, bool) 
             let name =
                 if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") };
             let (kind, name) = match kind.is_empty() {
-                true => (String::new(), format!("{resource} {name}")),
+                true => (String::new(), format!("{resource}/{name}")),
                 false => (kind + " ", name),
             };
             (vec![begin(&kind, &kind), Piece::Key(escaped(&name), path)], is_read)
@@ -233,6 +249,21 @@ mod tests {
         ] {
             assert_eq!(told(&load), expected);
         }
+    }
+
+    #[test]
+    fn large_reads_outweigh_as_many_small_writes() {
+        let large = |key| KeyUsage {
+            usage: usage(5, 0).map(|it| Usage { cost: 990_000, ..it }),
+            ..row(key, 0, 0)
+        };
+        let mut load = load("a/", 5, large("a/"), large("a/large"));
+        load.total = usage(1000, 5);
+        load.prefixes[0].usage = usage(10, 5).map(|it| Usage { cost: 1_000_000, ..it });
+        load.keys.push(row("a/small", 5, 5));
+        assert_eq!(told(&load), "Reads of the key a/large cause 99 % of the load");
+        load.total = usage(10_000, 5);
+        assert!(told(&load).starts_with("Nothing stands out."));
     }
 
     #[test]

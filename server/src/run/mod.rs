@@ -72,6 +72,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
     let shutdown = Shutdown::new();
     let services = new_runtime()?;
     let (fatal, incidents) = (FatalSignal::new(), Arc::new(Incidents::default()));
+    let mut has_served = false;
     let ending = services.block_on(async {
         let memory = memory::limit(&config);
         tell_start(&config, memory.limit_bytes());
@@ -111,6 +112,7 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
         // This thread serves clients. Consensus has its own thread, which was started before and keeps its priority.
         give_way(nice_of_clients(&config));
         tokio::spawn(systemd::tell(Arc::clone(&node), shutdown.clone()));
+        has_served = true;
         let (mut removed, mut restart) = (false, Ending::Rebuild);
         tokio::select! {
             () = told_to_stop.begun() => {}
@@ -142,7 +144,10 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             (false, false) => restart,
         })
     });
-    services.block_on(incidents.end(&why_it_ends(&ending, &fatal)));
+    // A start that is refused or called off changes no file.
+    if has_served || matches!(ending, Ok(Ending::Rebuild)) {
+        services.block_on(incidents.end(&why_it_ends(&ending, &fatal)));
+    }
     // Other threads serve clients until the process ends, so it must not wait for work on a device that hangs.
     services.shutdown_background();
     ending

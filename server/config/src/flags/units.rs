@@ -15,6 +15,7 @@ pub(crate) fn plain(flag: &Flag, value: String) -> String {
             .filter(|micros| micros % (1000 * unit_ms) == 0)
             .map(|micros| (micros / (1000 * unit_ms)).to_string()),
         (Kind::Duration, _) => go_duration(&value),
+        _ if flag.name == "auto-compaction-retention" && value.contains('d') => go_duration(&value),
         (Kind::Uint | Kind::Int, _) if flag.name.ends_with("-bytes") => bytes(&value),
         _ => None,
     };
@@ -58,6 +59,7 @@ mod tests {
             ("election-timeout", "2500", "2500"),
             ("auth-token-ttl", "10m", "600"),
             ("auth-token-ttl", "500ms", "500ms"),
+            ("auto-compaction-retention", "2d", "48h"),
             ("backup-keep", "7d12h", "168h12h"),
             ("grpc-keepalive-interval", "-1s", "0s"),
         ] {

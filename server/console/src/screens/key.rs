@@ -1,7 +1,8 @@
 //! The screen of one key: its value at a revision, what that revision changed, and its history.
 
 use bytes::Bytes;
-use kvd_inspect::{kubernetes, shell};
+use kvd_inspect::kubernetes::{self, Summary};
+use kvd_inspect::shell;
 use kvd_proto::etcdserverpb::RangeRequest;
 use kvd_proto::insight::{AboutReply, Change, ChangesReply, ChangesRequest};
 use kvd_proto::mvccpb::KeyValue;
@@ -69,11 +70,10 @@ impl Screen for Key {
         let is_hidden = is_secret && !self.query.has("reveal");
         let older = self.history.changes.last().filter(|_| self.history.more);
         let deleted = self.change.filter(|change| change.is_deletion).map(|change| change.revision);
-        let flags = if self.at.is_empty() {
-            "--raw".to_owned()
-        } else {
-            format!("--raw --rev {}", self.at)
-        };
+        let is_object = self.shown.as_ref().is_some_and(|it| Summary::of(&it.value).is_some());
+        let form = if is_object { "--yaml" } else { "--raw" };
+        let flags =
+            if self.at.is_empty() { form.to_owned() } else { format!("{form} --rev {}", self.at) };
         // For `kvctl undelete`, a slash at the end means a prefix.
         let restore =
             deleted.filter(|_| self.before.is_some() && !self.key.ends_with(b"/")).map(|at| at - 1);

@@ -73,7 +73,7 @@ impl Screen for Load {
         let directories = self
             .busy(&load.directories, |it| it.usage)
             .map(|it| json!({ "prefix": prefix(&it.key), "usage": self.usage(it.usage) }));
-        let period = (load.begun_ms > 0).then(|| timeline::chosen(load));
+        let period = (load.begun_ms > 0).then_some(load.begun_ms..load.ended_ms);
         let missing =
             load.missing.iter().map(|it| [units::name(&it.member), units::name(&it.error)]);
         let cost = load.total.unwrap_or_default().cost;

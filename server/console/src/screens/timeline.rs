@@ -1,7 +1,5 @@
 //! The last hour of the load, as charts and as a heat map; pure.
 
-use std::ops::Range;
-
 use kvd_proto::insight::{Heat, Interval, LoadReply, Usage};
 use serde_json::{Value, json};
 
@@ -19,12 +17,6 @@ const PALEST: f64 = 1e-3;
 
 /// A series of a chart: its name, and its value in an interval.
 type Series = (&'static str, fn(&Interval) -> Option<f64>);
-
-/// The chosen period of a reply about the past: an interval, or a minute.
-pub(super) fn chosen(load: &LoadReply) -> Range<u64> {
-    let is_minute = load.covered_ms > 10_000 || load.now_ms.saturating_sub(load.begun_ms) >= 70_000;
-    load.begun_ms..load.begun_ms.saturating_add(if is_minute { 60_000 } else { 10_000 })
-}
 
 /// The values for the template.
 pub(super) fn values(load: &LoadReply) -> Value {
@@ -65,7 +57,7 @@ fn merged(shown: &[Interval]) -> usize {
 
 /// The time that a click on each column selects, and whether it is selected.
 fn columns(load: &LoadReply, shown: &[Interval]) -> impl Iterator<Item = Value> {
-    let chosen = chosen(load);
+    let chosen = load.begun_ms..load.ended_ms;
     shown.chunks(merged(shown)).map(move |intervals| {
         // A column may lie in two minutes, and the viewer means its peak.
         let busiest = intervals.iter().rev().max_by_key(|it| it.usage.map_or(0, |it| it.cost));

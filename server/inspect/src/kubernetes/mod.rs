@@ -72,6 +72,8 @@ pub struct Summary {
     /// The manager with the newest time in the managed fields; empty if there is none. The times are whole seconds, so
     /// several managers may be the newest, and are then all named.
     pub writer: String,
+    /// That time, in seconds since 1970.
+    pub time: u64,
 }
 
 impl Summary {
@@ -81,22 +83,37 @@ impl Summary {
         let Some((kind, object)) = unwrapped(value) else {
             let object = json(value)?;
             let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
-            // These times are in UTC, so they sort as text.
-            let writer = newest(entries.map(|it| (it["time"].as_str(), text(&it["manager"]))));
-            return Some(Self { kind: text(&object["kind"]).to_owned(), writer });
+            let seconds = |time: &Value| {
+                let time = humantime::parse_rfc3339(text(time)).ok()?;
+                Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs())
+            };
+            let entries = entries.map(|it| (seconds(&it["time"]), text(&it["manager"])));
+            return Some(Self::new(text(&object["kind"]), entries));
         };
         let entries = metadata(&object).unwrap_or_default().managed_fields;
-        let entries = entries.iter().map(|it| (it.time.map(|it| it.seconds), &*it.manager));
-        Some(Self { kind: kind.name, writer: newest(entries) })
+        let seconds = |time: Option<Time>| u64::try_from(time?.seconds).ok();
+        Some(Self::new(&kind.name, entries.iter().map(|it| (seconds(it.time), &*it.manager))))
     }
-}
 
-fn newest<'a, T: Ord>(entries: impl Iterator<Item = (T, &'a str)> + Clone) -> String {
-    const NAMED_MAX: usize = 3;
-    let last = entries.clone().map(|(time, _)| time).max();
-    let newest = entries.filter(|(time, _)| Some(time) == last.as_ref());
-    let names = std::collections::BTreeSet::from_iter(newest.map(|(_, manager)| manager));
-    Vec::from_iter(names.into_iter().take(NAMED_MAX)).join(" or ")
+    fn new<'a>(kind: &str, entries: impl Iterator<Item = (Option<u64>, &'a str)> + Clone) -> Self {
+        const NAMED_MAX: usize = 3;
+        let last = entries.clone().map(|(time, _)| time).max().flatten();
+        let newest = entries.filter(|(time, _)| *time == last).map(|(_, manager)| manager);
+        let names = std::collections::BTreeSet::from_iter(newest).into_iter().take(NAMED_MAX);
+        Self {
+            kind: kind.to_owned(),
+            writer: Vec::from_iter(names).join(" or "),
+            time: last.unwrap_or(0),
+        }
+    }
+
+    /// The writer of a change that was stored in this second; empty if it has left no entry, as one that only removes fields.
+    #[must_use]
+    pub fn writer_at(&self, second: u64) -> &str {
+        /// The API server's clock may be a little behind, and the store notes its time up to a second late.
+        const TOLERANCE: u64 = 3;
+        if self.time.saturating_add(TOLERANCE) >= second { &self.writer } else { "" }
+    }
 }
 
 fn text(value: &Value) -> &str {
@@ -177,9 +194,8 @@ mod tests {
         assert_eq!(writer(&[entry("b", 9), entry("a", 9), entry("a", 9)]), "a or b");
         let custom = br#"{"apiVersion":"a/v1","kind":"Boat","metadata":{"managedFields":[
             {"manager":"new","time":"2026-02-01T00:00:00Z"},{"manager":"old","time":"2026-01-09T00:00:00Z"}]}}"#;
-        assert_eq!(
-            Summary::of(custom),
-            Some(Summary { kind: "Boat".into(), writer: "new".into() })
-        );
+        let boat = Summary::of(custom).unwrap();
+        assert_eq!((&*boat.kind, boat.writer_at(1_769_904_001)), ("Boat", "new"));
+        assert_eq!(boat.writer_at(1_769_904_030), "", "a later change has left no entry");
     }
 }

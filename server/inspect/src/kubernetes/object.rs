@@ -72,18 +72,18 @@ impl Object {
         self.has_only_metadata
     }
 
-    /// The manager of its last change; empty if it has none.
+    /// The newest manager in its managed fields; empty if it has none.
     #[must_use]
     pub fn writer(&self) -> &str {
         &self.writer
     }
 
-    /// One document. Comments name the last writer, and say if fields are missing.
+    /// One document. Comments name the newest manager, and say if fields are missing.
     #[must_use]
     pub fn yaml(&self) -> String {
         let mut yaml = String::new();
         if !self.writer.is_empty() {
-            yaml += &format!("# last changed by {}\n", key(self.writer.as_bytes()));
+            yaml += &format!("# newest manager: {}\n", key(self.writer.as_bytes()));
         }
         if self.has_only_metadata {
             yaml += "# only the metadata is shown, because kvd cannot decode this kind\n";

@@ -224,11 +224,12 @@ impl Alarm {
     }
 }
 
-/// The name of a member, or else its address or its id.
+/// The name of a member, or else its id or its address.
 #[must_use]
 pub fn name(row: &Row) -> String {
     match (row.name.as_str(), row.id) {
-        ("", _) if !row.endpoint.is_empty() => text::key(row.endpoint.as_bytes()),
+        // Without a login, a member that answers has no name, and its id would not tell its host.
+        ("", id) if id == 0 || row.state.is_ok() => text::key(row.endpoint.as_bytes()),
         ("", id) => format!("{id:x}"),
         (name, _) => text::key(name.as_bytes()),
     }

@@ -69,20 +69,22 @@ impl Browser {
         found.map_err(status::status)
     }
 
-    /// The value of a key, now or at a past time; `None` unless this member has it at hand.
+    /// The value of a key, now or at a past time, and the second of its change if that is noted; `None` unless this member
+    /// has the value at hand.
     pub(super) async fn value(
         &self,
         caller: &Caller,
         key: Bytes,
         at_ms: Option<u64>,
-    ) -> Option<Bytes> {
+    ) -> Option<(Bytes, Option<u64>)> {
         let revision = at_ms.map(|at_ms| Revision(self.times.at(at_ms / 1000).revision));
         if revision == Some(Revision(0)) {
             return None;
         }
         let query = RangeQuery { revision, ..RangeQuery::latest(KeyRange::Key(key)) };
         let found = timeout(CONFIRMATION_TIME, self.read(caller, Keys(query))).await.ok()?.ok()?;
-        Some(range_response(found.0).kvs.pop()?.value)
+        let found = range_response(found.0).kvs.pop()?;
+        Some((found.value, self.times.of(found.mod_revision)))
     }
 
     pub(super) async fn about(

@@ -94,6 +94,8 @@ impl Sum {
             // Periods begin with an interval, which the time of the response must not blur.
             let middle_ms = shifted(load.begun_ms).saturating_add(INTERVAL_MS / 2);
             self.reply.begun_ms = (middle_ms - middle_ms % INTERVAL_MS).max(1);
+            self.reply.ended_ms =
+                self.reply.begun_ms.saturating_add(load.ended_ms.saturating_sub(load.begun_ms));
         }
         self.reply.slow.extend(load.slow.into_iter().map(|slow| pb::SlowRequest {
             member: member.to_owned(),

@@ -19,6 +19,7 @@ use kvd_proto::etcdserverpb::Member;
 use kvd_proto::insight as pb;
 use kvd_proto::peer::AccountsRequest;
 use kvd_telemetry::accounts::wall_clock_ms;
+use kvd_telemetry::ledger::INTERVAL_MS;
 use kvd_telemetry::metrics::Metrics;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -115,7 +116,9 @@ impl InsightService {
         let pb::LoadRequest { seconds, limit, at_ms } = request;
         let _turn = self.loads.acquire().await;
         let (now_ms, limit) = (wall_clock_ms(), within(limit, ROWS));
-        let age_ms = (at_ms > 0).then(|| now_ms.saturating_sub(at_ms));
+        // The middle of the interval, because the members get the request a moment later, and by their own clocks.
+        let middle_ms = (at_ms - at_ms % INTERVAL_MS).saturating_add(INTERVAL_MS / 2);
+        let age_ms = (at_ms > 0).then(|| now_ms.saturating_sub(middle_ms));
         let asked = AccountsRequest { seconds: within(seconds, SECONDS), age_ms };
         let parts = self.members().into_iter().map(async |Member { id, name, .. }| {
             let reply = match id == self.own_id() {
@@ -129,14 +132,15 @@ impl InsightService {
         let parts = join_all(parts).await;
         let merge = move || load::merge(now_ms, limit as usize, parts);
         let mut load = self.own.aside(&self.merging, merge).await?;
-        let ended_ms =
-            age_ms.map(|_| load.begun_ms + load.covered_ms).filter(|it| it + 1000 < now_ms);
+        let ended_ms = Some(load.ended_ms).filter(|ended_ms| (1..now_ms).contains(ended_ms));
         let hottest = load.keys.iter().take(DESCRIBED).map(|it| it.key.clone());
         let values = join_all(hottest.map(|key| self.browser.value(caller, key, ended_ms))).await;
         let describe = move || {
             for (row, value) in load.keys.iter_mut().zip(values) {
-                let object = value.and_then(|value| Summary::of(&value)).unwrap_or_default();
-                (row.kind, row.writer) = (object.kind, object.writer);
+                let Some((value, changed)) = value else { continue };
+                let Some(object) = Summary::of(&value) else { continue };
+                row.writer = object.writer_at(changed.unwrap_or(now_ms / 1000)).to_owned();
+                row.kind = object.kind;
             }
             load
         };

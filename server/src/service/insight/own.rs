@@ -175,7 +175,8 @@ pub(super) fn accounts_of(
         missing: Vec::new(),
         keys: window.keys(KEYS_MAX).map(key_usage).collect(),
         directories: window.directories(KEYS_MAX).map(key_usage).collect(),
-        begun_ms: age_ms.map_or(0, |_| window.begun_ms.max(1)),
+        begun_ms: age_ms.map_or(0, |_| window.periods_ms.start.max(1)),
+        ended_ms: age_ms.map_or(0, |_| window.periods_ms.end),
     };
     peer::AccountsReply { load: Some(load), latencies: latencies.collect() }
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::book::{Pages, Sum};
@@ -13,8 +14,8 @@ use super::usage::Usage;
 /// The usage in the last seconds or minutes.
 #[derive(Debug)]
 pub struct Window {
-    /// The begin of its first period.
-    pub begun_ms: u64,
+    /// From the begin of its first period to the end of its last one, which may be in the future.
+    pub periods_ms: Range<u64>,
     /// The time that it covers.
     pub covered_ms: u64,
     /// The exact sum, with all clients and prefixes that were not kept.

@@ -223,7 +223,7 @@ impl Ledger {
         self.past[tier].iter().take(past.end).skip(past.start).for_each(|it| total.add(it));
         let is_kept = past.end <= TIERS[tier].kept;
         Window {
-            begun_ms,
+            periods_ms: begun_ms..if has_running { before(0) + period_ms } else { ended_ms },
             covered_ms: if is_kept {
                 ended_ms.saturating_sub(begun_ms.max(self.begun_ms))
             } else {
