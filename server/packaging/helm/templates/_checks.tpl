@@ -39,7 +39,7 @@
 {{- if and (hasPrefix "file:" .to) (not (and .volumeClaim (hasPrefix "file:///backup/" .to))) -}}
 {{- fail "backup.to: a folder must be in file:///backup/, on a volume that all members share: name its claim in backup.volumeClaim" -}}
 {{- end -}}
-{{- if and (not .to) (or .every .keep (and (not $.Values.restore.from) (or .credentialsSecret .keySecret .volumeClaim))) -}}
+{{- if and (not .to) (or .every .keep (and (not ($.Values.restore).from) (or .credentialsSecret .keySecret .volumeClaim))) -}}
 {{- fail "backup.to is empty, so the other settings in backup have no effect: say where the backups go" -}}
 {{- end -}}
 {{- end -}}

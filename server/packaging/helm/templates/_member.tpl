@@ -22,7 +22,7 @@ spec:
   {{- include "kvd.pod" . | nindent 2 }}
   # kvd ends at most 30 s after the signal, which comes after the pause in preStop.
   terminationGracePeriodSeconds: 45
-  {{- if .Values.restore.from }}
+  {{- if (.Values.restore).from }}
   initContainers:
     {{- include "kvd.restore" . | nindent 4 }}
   {{- end }}
