@@ -96,16 +96,23 @@ const MILLION_KEYS: Of = &[("keys", "1000000")];
 const PODS: Of = &[("case", "120000 pods, 50000 updates")];
 
 const LINES: &[Line] = &[
-    line("**120,000 pods:** creates/s", "objects", PODS, "/creates_per_second").more(),
-    line("updates/s, under a watch", "objects", PODS, "/updates_per_second").more(),
-    line("data directory of a member, MB", "objects", PODS, "/disk_bytes").shown(1e6, 0),
-    line("written by a member, MB", "objects", PODS, "/written_bytes").shown(1e6, 0),
-    line("first list of all pods, s", "objects", PODS, "/list_seconds/0").shown(1.0, 1),
-    line("the same list again, s", "objects", PODS, "/list_seconds/1").shown(1.0, 1),
-    line("start after `kill -9`, s", "objects", PODS, "/start_seconds").shown(1.0, 1),
-    line("a new member votes, s", "objects", PODS, "/join_seconds").shown(1.0, 1),
-    line("p99 of updates meanwhile, ms", "objects", PODS, "/joining/p99_micros").shown(1e3, 0),
+    line("**120,000 pods, with mTLS:** creates/s", "objects", PODS, "/creates_per_second")
+        .encrypted()
+        .more(),
+    line("updates/s, under a watch", "objects", PODS, "/updates_per_second").encrypted().more(),
+    line("data directory of a member, MB", "objects", PODS, "/disk_bytes")
+        .encrypted()
+        .shown(1e6, 0),
+    line("written by a member, MB", "objects", PODS, "/written_bytes").encrypted().shown(1e6, 0),
+    line("first list of all pods, s", "objects", PODS, "/list_seconds/0").encrypted().shown(1.0, 1),
+    line("the same list again, s", "objects", PODS, "/list_seconds/1").encrypted().shown(1.0, 1),
+    line("start after `kill -9`, s", "objects", PODS, "/start_seconds").encrypted().shown(1.0, 1),
+    line("a new member votes, s", "objects", PODS, "/join_seconds").encrypted().shown(1.0, 1),
+    line("p99 of updates meanwhile, ms", "objects", PODS, "/joining/p99_micros")
+        .encrypted()
+        .shown(1e3, 0),
     line("p99 of puts during a compaction, ms", "objects", PODS, "/compacting/p99_micros")
+        .encrypted()
         .shown(1e3, 0),
     line("**Values of 256 bytes:** puts/s, 1 client", "run", PUT_1, "/per_second").more(),
     line("puts/s, 64 clients on 8 connections", "run", PUT_64_ON_8, "/per_second").more(),
@@ -133,11 +140,12 @@ const LINES: &[Line] = &[
         "/server_cpu_micros",
     ),
     line(
-        "failover after the leader's process dies, s",
+        "**With mTLS:** failover after the leader's process dies, s",
         "restart",
         MILLION_KEYS,
         "/failover_seconds",
     )
+    .encrypted()
     .shown(1.0, 2),
     line(
         "start of a member with a million keys, s",
@@ -145,8 +153,10 @@ const LINES: &[Line] = &[
         MILLION_KEYS,
         "/follower_linearizable_seconds",
     )
+    .encrypted()
     .shown(1.0, 1),
     line("memory of a member with a million keys, MB", "restart", MILLION_KEYS, "/follower_bytes")
+        .encrypted()
         .shown(1e6, 0),
 ];
 

@@ -212,16 +212,19 @@ impl Recover {
             "kvctl cluster recover --endpoints={}{backups}",
             word(&global.options.endpoints.join(","))
         );
-        // The chart's members are named after their pods, and so are their hosts.
+        // The hosts of the chart's members are named after their pods.
         let host = address::host(endpoint);
-        let pod =
-            word(host.split_once('.').filter(|_| host.contains(".svc")).map_or(name, |it| it.0));
+        let commands = match host.split_once('.').filter(|_| host.contains("-members.")) {
+            Some((pod, _)) => format!(
+                "  Helm: kubectl exec -it {} -- {recover} --data-dir=/var/lib/kvd/data",
+                word(pod)
+            ),
+            None => format!(
+                "  systemd: {recover} --data-dir=/var/lib/kvd\n  kubeadm: {recover} --data-dir=/var/lib/etcd"
+            ),
+        };
         format!(
-            "To continue with {name}, make sure that the silent members stay stopped. Then run on its host, with the same certificates:
-  systemd: {recover} --data-dir=/var/lib/kvd
-  kubeadm: {recover} --data-dir=/var/lib/etcd
-  Helm:    kubectl exec -it {pod} -- {recover} --data-dir=/var/lib/kvd/data
-"
+            "To continue with {name}, make sure that the silent members stay stopped. Then run on its host, with the same certificates:\n{commands}\n"
         )
     }
 }

@@ -16,7 +16,7 @@ const REQUESTS_ONLY: [&str; 5] = ["grant", "attach", "renew", "revoke", "restore
 pub struct Outcome {
     title: String,
     checks: Vec<Check>,
-    /// What a reader must know to read the verdict rightly. It stands beside the verdict.
+    /// The conditions of the run, which stand beside the verdict.
     pub(crate) terms: Vec<String>,
     pub(crate) facts: Vec<(String, String)>,
     pub(crate) command: String,

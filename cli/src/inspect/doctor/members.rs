@@ -28,6 +28,11 @@ const RECENT: Duration = Duration::from_secs(86_400);
 /// Asks all members.
 pub(super) async fn examine(global: &Global) -> Result<Vec<Finding>, Failure> {
     let view = View::new(None, &Reader::new(global)?.read().await);
+    // No member has listed the others, so no login works, and each further call would only wait for its timeout.
+    if view.has_answer() && view.leader.is_none() && view.rows.iter().all(|row| row.name.is_empty())
+    {
+        return Ok(doctor::findings(&view, &refused_certificates(global, &view).await));
+    }
     let client = global.client()?.with_timeout(global.options.request_timeout.min(PATIENCE));
     let endpoints = view.rows.iter().map(|row| &row.endpoint).chain(&global.options.endpoints);
     let clusters = clusters::examine(&client, endpoints.map(String::as_str).collect());

@@ -77,7 +77,7 @@ pub struct Page<'a> {
     pub title: &'a str,
     /// The verdict of all checkers together.
     pub verdict: Verdict,
-    /// What a reader must know to read the verdict rightly.
+    /// The conditions of the run, which stand beside the verdict.
     pub terms: &'a [String],
     /// One row for each checker.
     pub checks: &'a [Check],
