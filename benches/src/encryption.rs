@@ -49,6 +49,13 @@ pub(crate) fn files(folder: &Path) -> [PathBuf; 3] {
     ["ca.crt", "own.crt", "own.key"].map(|name| folder.join(name))
 }
 
+/// The flags of the programs in Go for the cluster in this folder; none unless it is encrypted.
+pub(crate) fn go_flags(folder: &Path) -> impl Iterator<Item = String> {
+    let named =
+        ["ca", "cert", "key"].into_iter().zip(files(folder)).filter(|(_, file)| file.exists());
+    named.map(|(flag, file)| format!("-{flag}={}", file.display()))
+}
+
 /// Writes the certificates to a folder, and returns the flags that name them.
 pub(crate) fn flags(folder: &Path) -> Result<Vec<String>> {
     let (made, [authority, certificate, key]) = (made()?, files(folder));

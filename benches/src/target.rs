@@ -64,6 +64,11 @@ impl Target {
         self.kind == Kind::Store
     }
 
+    /// The same program without encryption and authentication.
+    pub(crate) fn plain(&self) -> Self {
+        Self { kind: Kind::Store, ..self.clone() }
+    }
+
     /// The same program with all connections encrypted.
     pub(crate) fn encrypted(&self) -> Self {
         Self { kind: Kind::EncryptedStore, ..self.clone() }

@@ -6,8 +6,6 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -17,6 +15,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kvbench/mtls"
 )
 
 const (
@@ -34,9 +34,6 @@ var (
 	workload    = flag.String("workload", "put", "what each client does")
 	keys        = flag.Int("keys", 20000, "keys that are written or read")
 	valueBytes  = flag.Int("value-bytes", 256, "bytes of a value")
-	ca          = flag.String("ca", "", "file of the CA; without it, connections are not encrypted")
-	cert        = flag.String("cert", "", "file of the client's certificate")
-	keyFile     = flag.String("key", "", "file of the client's key")
 )
 
 type client struct {
@@ -52,7 +49,7 @@ type client struct {
 func main() {
 	flag.Parse()
 	members := strings.Split(*urls, ",")
-	encryption, err := mutualTLS()
+	encryption, err := mtls.Config()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -79,21 +76,6 @@ func main() {
 		os.Exit(1)
 	}
 	report(run(open, time.Unix(0, from), time.Unix(0, until)))
-}
-
-// mutualTLS reads the files that the flags name. It returns nil if they name none.
-func mutualTLS() (*tls.Config, error) {
-	if *ca == "" {
-		return nil, nil
-	}
-	authority, err := os.ReadFile(*ca)
-	if err != nil {
-		return nil, err
-	}
-	trusted := x509.NewCertPool()
-	trusted.AppendCertsFromPEM(authority)
-	own, err := tls.LoadX509KeyPair(*cert, *keyFile)
-	return &tls.Config{RootCAs: trusted, Certificates: []tls.Certificate{own}}, err
 }
 
 type result struct {

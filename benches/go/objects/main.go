@@ -26,6 +26,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"kvbench/mtls"
 )
 
 var (
@@ -51,7 +53,11 @@ func run() error {
 	if *urls == "" || *count < 1 || *workloads < 1 || *clients < 1 || *page < 1 {
 		return errors.New("give -urls, and numbers that are greater than 0")
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(*urls, ","), Logger: zap.NewNop()})
+	encryption, err := mtls.Config()
+	if err != nil {
+		return err
+	}
+	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(*urls, ","), TLS: encryption, Logger: zap.NewNop()})
 	if err != nil {
 		return err
 	}

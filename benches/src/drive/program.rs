@@ -34,9 +34,7 @@ pub(crate) async fn drive(
     let mut command = Command::new(program);
     if urls.iter().any(|url| url.starts_with("https:")) {
         ensure!(load.client == ClientKind::Go, "this client has no certificates");
-        for (flag, file) in ["ca", "cert", "key"].iter().zip(encryption::files(cluster.folder())) {
-            command.arg(format!("-{flag}={}", file.display()));
-        }
+        command.args(encryption::go_flags(cluster.folder()));
     }
     let mut running = command
         .arg(format!("-urls={}", urls.join(",")))

@@ -20,6 +20,7 @@ use tokio::process::Command;
 use self::client::Client;
 use crate::Common;
 use crate::connection::Connection;
+use crate::encryption;
 use crate::go::GoProgram;
 use crate::join::join;
 use crate::machine::{disk_bytes, uncache};
@@ -143,7 +144,7 @@ struct Bench<'a> {
 pub(crate) async fn run(arguments: ObjectsArguments) -> Result<()> {
     let common = &arguments.common;
     common.ensure_targets()?;
-    ensure!(common.targets.iter().all(Target::is_plain), "this command takes no tls: and no auth:");
+    ensure!(!common.targets.iter().any(Target::is_guarded), "this command takes no auth:");
     let program = GoProgram::build("objects").await?;
     let bench = Bench { arguments: &arguments, program, folder: tempfile::tempdir()? };
     if arguments.values == "pods" {
@@ -167,6 +168,7 @@ impl Bench<'_> {
         let ObjectsArguments { values, objects, workloads, clients, .. } = self.arguments;
         let mut program = Command::new(self.program.path());
         program.arg(format!("-urls={}", cluster.urls().join(",")));
+        program.args(encryption::go_flags(cluster.folder()));
         program.args([format!("-values={values}"), format!("-objects={objects}")]);
         program.args([format!("-workloads={workloads}"), format!("-clients={clients}")]);
         program.arg("-pods").arg(self.folder.path().join("pods.json")).kill_on_drop(true);
@@ -176,7 +178,7 @@ impl Bench<'_> {
     /// Records once, so that all targets get the same bytes.
     async fn record_pods(&self) -> Result<()> {
         let common = &self.arguments.common;
-        let (target, folder) = (&common.targets[0], common.disk_folder()?);
+        let (target, folder) = (&common.targets[0].plain(), common.disk_folder()?);
         let cluster =
             Cluster::start(target, 1, Duration::ZERO, &folder, &[], &mut |_, _| Ok(())).await?;
         let mut program = self.program(&cluster);
