@@ -3,6 +3,7 @@
 // With KVD_RUNS, it plants each controller so many times, among 10,000 objects, and prints how long the naming took.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { configMaps, controller, populate, rewriting, startApiServer, until } from "../apiserver.js";
 import { browse, follow, open, shows } from "../browser.js";
@@ -69,6 +70,8 @@ await browse(`${consoleUrl}load`, async (page) => {
       await until(async () => assert.match(await headline(), sentence));
       if (runs) console.log(`${name}: ${((performance.now() - begun) / 1000).toFixed(1)} s`);
       else await shows(page, "#culprit", sentence);
+      // The next controller then has to displace a whole window of this one, and finds no load of its own in it.
+      if (runs) await sleep(begun + 6000 - performance.now());
       await stop();
     }
   }
