@@ -101,7 +101,10 @@ impl Trouble {
                     value_bytes: 256,
                     threads: 1,
                 };
-                ensure!(drive(cluster, load).await?.operations() > 0, "the flood wrote nothing");
+                // The load counts only writes within its window, and a flooded store may take longer for each.
+                drive(cluster, load).await?;
+                let header = status(&cluster.urls()[0]).await?.header.unwrap_or_default();
+                ensure!(header.revision > 1, "the flood wrote nothing");
                 Ok(())
             }
         }
