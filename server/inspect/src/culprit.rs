@@ -176,8 +176,9 @@ fn words(text: impl Into<String>) -> Piece {
     Piece::Words(text.into())
 }
 
-/// An estimate from a sample may exceed the exact total.
-fn percent(part: u64, all: u64) -> u64 {
+/// A share, rounded. It is at most 100, although an estimate from a sample may exceed the exact total.
+#[must_use]
+pub fn percent(part: u64, all: u64) -> u64 {
     (part.saturating_mul(100).saturating_add(all / 2) / all.max(1)).min(100)
 }
 

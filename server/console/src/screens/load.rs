@@ -1,6 +1,6 @@
 //! The screen of the load: which clients, prefixes and keys cause it, now or at a chosen time; what the prefixes store, and the slowest requests.
 
-use kvd_inspect::culprit::{Piece, culprit, telling_client};
+use kvd_inspect::culprit::{Piece, culprit, percent, telling_client};
 use kvd_inspect::kubernetes::Place;
 use kvd_inspect::{quota, text};
 use kvd_proto::insight::{
@@ -186,10 +186,6 @@ impl Load {
         let command = format!("kvctl compaction {}", self.sizes.revision);
         Some(json!({ "bytes": units::size(total.history_bytes), "command": command }))
     }
-}
-
-fn percent(part: u64, all: u64) -> u64 {
-    whole(part as f64 * 100.0 / all.max(1) as f64).min(100)
 }
 
 fn piece(piece: &Piece) -> Value {

@@ -60,12 +60,6 @@ impl Object {
         Some(Self { fields, shown, writer: Summary::of(value)?.writer, has_only_metadata })
     }
 
-    /// Whether it is a Secret.
-    #[must_use]
-    pub fn is_secret(&self) -> bool {
-        self.fields["kind"] == "Secret"
-    }
-
     /// Whether its kind is unknown, or the rest of it is malformed.
     #[must_use]
     pub fn has_only_metadata(&self) -> bool {
