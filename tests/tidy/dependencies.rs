@@ -27,6 +27,7 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("server/storage/syncshim", &[]),
     ("server/allocator", &["mimalloc"]),
+    ("tests/tidy", &[]),
 ];
 
 /// The crates of kvd that each crate may depend on: those in lower layers. Tests and benchmarks may use all.

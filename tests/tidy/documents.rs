@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::source::{File, files, rust_files, words};
+use crate::source::{File, files, root, rust_files, words};
 
 #[test]
 fn links_lead_somewhere() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lie in the tree");
+    let root = root();
     let mut wrong = Vec::new();
     for file in files().iter().filter(|file| file.path.ends_with(".md")) {
         let folder = root.join(&file.path);

@@ -12,9 +12,14 @@ pub(crate) struct File {
     pub(crate) text: String,
 }
 
+/// The root of the tree.
+pub(crate) fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/tidy")
+}
+
 /// All files except those that cargo, npm, git or libFuzzer made.
 pub(crate) fn files() -> Vec<File> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lie in the tree");
+    let root = root();
     let mut found = Vec::new();
     collect(root, &mut found).expect("the tree is readable");
     let mut files: Vec<File> = found
