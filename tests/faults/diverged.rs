@@ -4,20 +4,19 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use kvd_client::proto::etcdserverpb::{PutRequest, PutResponse};
 use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::codec::encode_proposal;
 use kvd_core::command::{Command, Entry, Proposal, Put};
 use kvd_core::ids::{LeaseId, LogId};
+use kvd_core::state::{Options, State};
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait;
-use kvd_member::stores::Stores as _;
-use kvd_member::stores::sled::SledStores;
 use kvd_storage::datadir::DataDir;
 use kvd_storage::fs::RealDisk;
-use kvd_storage::space::{GRAIN_BYTES, SpaceWatch};
+use kvd_storage::sled_store::{ShardedStore, SledStore, StoreOptions};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::metric;
 use kvd_tests::fault::steady;
@@ -75,16 +74,10 @@ fn kill_after_put(cluster: &mut Cluster) -> anyhow::Result<Option<usize>> {
 /// Writes a checkpoint with another put than the log's, at the same index.
 fn forge(data_dir: &Path) -> anyhow::Result<()> {
     let dir = DataDir::open(Arc::new(RealDisk::new(data_dir)), data_dir)?;
-    let volume =
-        SpaceWatch::new(GRAIN_BYTES, Arc::clone(dir.disk()), "member/ballast".into(), None)?;
-    let (stores, live) = SledStores::open(
-        dir,
-        Arc::new(volume),
-        &kvd_member::memory::Memory::ample(),
-        &kvd_telemetry::metrics::Meters::default(),
-    )?;
-    ensure!(live.broken.is_none(), "{:?}", live.broken);
-    let mut state = live.state;
+    let path = dir.state().context("the member has a state")?;
+    let head = SledStore::open(&path, StoreOptions::alone(Arc::clone(dir.disk()))?)?;
+    let store = Arc::new(ShardedStore::open(Arc::new(head), Arc::new(|| Ok(false)))?);
+    let mut state = State::open(Arc::clone(&store) as _, Options::DEFAULT)?;
     let log_id = LogId { index: state.applied().index.next(), ..state.applied() };
     let put = Put {
         key: Bytes::from_static(b"k"),
@@ -100,7 +93,7 @@ fn forge(data_dir: &Path) -> anyhow::Result<()> {
     ensure!(applied.outcome.is_ok(), "{:?}", applied.outcome);
     state.publish();
     let checkpoint = state.checkpoint();
-    stores.live().commit(&checkpoint).map_err(|error| anyhow!("{error}"))
+    store.commit(&checkpoint).map_err(|error| anyhow!("{error}"))
 }
 
 /// Whether one member reports that another's state differs.

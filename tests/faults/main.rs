@@ -24,7 +24,6 @@ mod migrate;
 mod mistakes;
 mod one_history;
 mod opening;
-mod parsers;
 mod peer_port;
 mod proxied;
 mod quota;

@@ -6,18 +6,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
+use hyper_util::rt::TokioIo;
 use kvd_client::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest};
 use kvd_client::{Options, Tls};
-use kvd_core::ids::ClusterId;
 use kvd_kit::cluster::{Cluster, Place, Program, memory_folder};
 use kvd_kit::{programs, wait};
-use kvd_member::Dialer;
-use kvd_member::lifecycle::members_now;
-use kvd_net::transport::Tcp;
+use kvd_proto::peer::MembersRequest;
+use kvd_proto::peer::peer_client::PeerClient;
 use kvd_tests::fault::caller::Caller;
 use kvd_tls::issue::{Authority, Issued, Order};
 use kvd_tls::{ClientSettings, Connector, Identity, Source};
 use tempfile::TempDir;
+use tokio::net::TcpStream;
+use tonic::transport::Endpoint;
 
 /// The host from which all connections over loopback come.
 const HERE: &str = "127.0.0.1";
@@ -118,14 +119,19 @@ impl Site {
             identity: Some(Identity::files(certificate, key)),
             ..ClientSettings::default()
         })?;
-        let dialer = Dialer::new(
-            Arc::new(Tcp::default()),
-            Some(Arc::new(connector)),
-            kvd_member::Timing::new(100, 1000),
-        );
-        let header = caller.status(&self.places[0].client_url())?.header.context("a header")?;
-        let asked = [(String::new(), vec![self.places[0].peer_url()])].into();
-        Ok(caller.run(|_| members_now(&dialer, &asked, ClusterId(header.cluster_id))).is_some())
+        let (connector, address) = (Arc::new(connector), self.places[0].address);
+        let connect = tower::service_fn(move |_uri| {
+            let connector = Arc::clone(&connector);
+            async move {
+                let socket = TcpStream::connect((address, 2380)).await?;
+                anyhow::Ok(TokioIo::new(connector.connect(&address.to_string(), socket).await?))
+            }
+        });
+        let endpoint = Endpoint::from_static("http://member").timeout(wait::TIMEOUT);
+        Ok(caller.run(|_| async {
+            let mut peer = PeerClient::new(endpoint.connect_with_connector_lazy(connect));
+            peer.members(MembersRequest {}).await.is_ok()
+        }))
     }
 
     fn ensure_admits(&self, caller: &Caller, name: &str) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Fuzz targets for kvd's own parsers of bytes from the network and from files.
 //!
 //! A target gives any input to its parser, and panics if a property does not hold. Most targets frame the input and
-//! compute its checksums first, so that changed bytes reach the code behind the checksums. `tests/faults/parsers.rs` runs
+//! compute its checksums first, so that changed bytes reach the code behind the checksums. `mutations.rs` runs
 //! each target with seeded mutations, and `tests/fuzz` runs it with libFuzzer.
 
 mod authority;
@@ -14,6 +14,8 @@ mod grpc_frames;
 mod input;
 mod journal;
 mod log;
+#[cfg(test)]
+mod mutations;
 mod peer_frames;
 mod snapshot;
 mod state;

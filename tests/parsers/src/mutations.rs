@@ -1,4 +1,4 @@
-//! Runs each fuzz target of `tests/parsers` with seeded mutations of its valid inputs. `KVD_RUNS` sets their number.
+//! Runs each fuzz target with seeded mutations of its valid inputs. `KVD_RUNS` sets their number.
 
 use std::fs;
 use std::panic::catch_unwind;
@@ -6,10 +6,11 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use kvd_kit::{isolate, settings};
-use kvd_parsers::{TARGETS, Target, limit_memory};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+
+use crate::{TARGETS, Target, limit_memory};
 
 /// Values at the limits of fixed-size numbers and varints.
 const LIMITS: [&[u8]; 6] = [
@@ -98,7 +99,7 @@ fn each_target_has_a_test_and_a_program_for_cargo_fuzz() -> Result<()> {
         Target::named(NAMES[0]).run(input);
     };
     ensure!(TARGETS.iter().map(|target| target.name).eq(NAMES.iter().copied()));
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz");
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
     let manifest = fs::read_to_string(package.join("Cargo.toml"))?;
     ensure!(manifest.matches("[[bin]]").count() == NAMES.len(), "{manifest}");
     for name in NAMES {
