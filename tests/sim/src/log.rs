@@ -3,9 +3,11 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// Default log levels, in the syntax of `KVD_LOG`.
 const LEVELS: &str = "warn,kvd=debug,kvd_sim=debug,turmoil=info,openraft=info";
@@ -23,12 +25,9 @@ impl FormatTime for SimulatedTime {
 /// Writes the log of all members to stderr; `KVD_LOG` sets levels as for a member.
 pub fn to_stderr() {
     let levels = std::env::var("KVD_LOG").unwrap_or_else(|_unset| LEVELS.to_owned());
-    tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(levels))
-        .with_timer(SimulatedTime)
-        .with_ansi(false)
-        .with_writer(io::stderr)
-        .init();
+    let levels: Targets = levels.parse().expect("KVD_LOG has levels, such as warn,kvd=debug");
+    let lines = tracing_subscriber::fmt::layer().with_timer(SimulatedTime).with_ansi(false);
+    tracing_subscriber::registry().with(lines.with_writer(io::stderr)).with(levels).init();
 }
 
 /// Prints a line to stdout.
