@@ -21,7 +21,7 @@
 //! `request/write.rs` says where a budget can act on a write.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -73,8 +73,6 @@ pub struct Budgets {
     pub(crate) events: Budget,
     /// The one limit on the writes of this member's clients that are on their way to the log.
     pub(crate) writes: Throttle,
-    /// Whether every member builds the large answers for its own clients. For release 0.2.0, the leader must do that.
-    pub(crate) all_build_answers: AtomicBool,
     /// How long a request waits for a share.
     pub patience: Duration,
     answer_bytes_max: Option<u64>,
@@ -95,7 +93,6 @@ impl Budgets {
             committed: budget(Use::Committed, UNCOUNTED_BYTES, SINGLE),
             events: budget(Use::Events, WATCH_STREAM_BYTES_MIN as u64, SINGLE),
             writes: Throttle::new(WINDOW_MIN),
-            all_build_answers: AtomicBool::new(false),
             memory,
             patience,
             answer_bytes_max,

@@ -10,7 +10,6 @@ use tokio::sync::watch;
 use crate::apply::Published;
 use crate::budget::Budgets;
 use crate::handover::Handovers;
-use crate::peer::identity::PROTOCOL;
 use crate::peer::pool::Peers;
 use crate::raft::Raft;
 use crate::space::Space;
@@ -54,13 +53,6 @@ impl Cluster {
     /// Whether this member has no vote and is not about to get one.
     pub(crate) fn is_learner(&self) -> bool {
         self.view().members().present.get(&self.own_id()).is_some_and(|own| own.is_learner)
-    }
-
-    /// Whether every member was last heard with this release or a newer one, so that none need go back.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        let (members, table) = (self.raft.peer_urls(), self.peers.table());
-        let mut others = members.keys().chain(table.keys()).filter(|id| **id != self.own_id());
-        others.all(|id| table.get(id).is_some_and(|it| it.minor >= Some(PROTOCOL.1)))
     }
 
     /// This member's report for the others.

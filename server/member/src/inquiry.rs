@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use kvd_core::ids::MemberId;
 use kvd_core::tables::Members;
 use kvd_proto::peer::{AccountsReply, AccountsRequest, SeenLeader, SurveyReply, SurveyRequest};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::cluster::Cluster;
 use crate::peer::pool::{CallError, within};
@@ -81,9 +81,6 @@ fn why(error: CallError) -> String {
     match error {
         CallError::NotSent(_) => "no connection to its peer port".to_owned(),
         CallError::Timeout(limit) => format!("no response within {:.0} s", limit.as_secs_f64()),
-        CallError::Failed(status) if status.code() == Code::Unimplemented => {
-            "it runs an earlier release".to_owned()
-        }
         // The member's own words; errors of the transport have a source.
         CallError::Failed(status) if status.source().is_none() && !status.message().is_empty() => {
             status.message().to_owned()
@@ -98,8 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_earlier_release_is_told_from_a_member_that_starts() {
-        assert_eq!(why(Status::unimplemented("").into()), "it runs an earlier release");
+    fn a_member_that_starts_gives_its_own_reason() {
         assert_eq!(
             why(Status::unavailable("the member is starting").into()),
             "the member is starting"

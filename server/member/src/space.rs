@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_core::ids::{Index, MemberId, Revision};
-use kvd_proto::peer::{self, Report};
+use kvd_proto::peer;
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::{Level, Measured, SpaceWatch, owed, stored};
 use tokio::time::{Instant, sleep};
@@ -166,7 +166,7 @@ impl Space {
         if member == self.raft.own_id() {
             return Some(self.report());
         }
-        Some(room_of(self.peers.present(self.peers.table().get(&member)?)?))
+        self.peers.present(self.peers.table().get(&member)?)?.room
     }
 
     fn fit(&self, bytes: u64) -> Fit {
@@ -214,13 +214,4 @@ impl Space {
             other => other,
         }
     }
-}
-
-/// Release 0.2.0 tells only its level.
-fn room_of(report: &Report) -> peer::Room {
-    report.room.unwrap_or_else(|| {
-        let has_room = report.health.is_none_or(|it| it.space() == peer::Space::Plenty);
-        let growth_bytes = if has_room { u64::MAX } else { 0 };
-        peer::Room { growth_bytes, freed_revision: Some(i64::MAX), ..peer::Room::default() }
-    })
 }

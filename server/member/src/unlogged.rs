@@ -11,7 +11,6 @@ use kvd_core::ids::MemberId;
 use kvd_proto::peer::Report;
 use tokio::time::Instant;
 
-use crate::peer::identity::PREVIOUS_MINOR;
 use crate::peer::pool::Peers;
 use crate::peer::table::Table;
 use crate::presence::millis;
@@ -94,15 +93,7 @@ impl Unlogged {
         self.spread(leadership).await
     }
 
-    /// Whether every member would allow for such renewals as the leader. Release 0.2.0 does not.
-    pub(crate) fn is_understood(&self) -> bool {
-        let (members, table) = (self.raft.peer_urls(), self.peers.table());
-        let understands = |id| table.get(id).is_some_and(|it| it.minor > Some(PREVIOUS_MINOR));
-        members.keys().all(|id| *id == self.raft.own_id() || understands(id))
-    }
-
-    /// Exchanges reports with a quorum that follows this leader, and returns the lowest age in them. A member of 0.2.0
-    /// gives the age zero, which is always safe.
+    /// Exchanges reports with a quorum that follows this leader, and returns the lowest age in them.
     async fn exchange(&self, leadership: Leadership) -> Option<Duration> {
         let (voters, follows) = (self.raft.voters(), Some(leadership.ballot()));
         let of_quorum = |table: &Table, round| {
@@ -112,8 +103,7 @@ impl Unlogged {
                 }
                 let contact = &table.get(id)?.contact;
                 let report = contact.response.as_ref().filter(|_| contact.probed >= Some(round))?;
-                (report.follows == follows || report.protocol_minor == 0)
-                    .then_some(report.unlogged_ms)
+                (report.follows == follows).then_some(report.unlogged_ms)
             };
             let ages_ms: Vec<u64> = voters.iter().filter_map(age_ms).collect();
             ages_ms.iter().min().copied().filter(|_| 2 * ages_ms.len() > voters.len())

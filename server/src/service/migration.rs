@@ -17,7 +17,7 @@ use crate::grpc::status;
 pub(super) async fn import(node: &Node, request: OneRequest<'_>) -> Result<Response, Status> {
     if node.writer().import_bytes_max().is_none() {
         return Err(Status::failed_precondition(
-            "kvd: this cluster is not the target of a migration, or not all members are known to support imports",
+            "kvd: this cluster is not the target of a migration",
         ));
     }
     let pb::ImportRequest { revisions, leases } = request.decode()?;

@@ -18,7 +18,6 @@ mod rhythm;
 pub(crate) mod state_samples;
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -425,16 +424,10 @@ impl ApplyWorker {
     /// Applies an entry. An answer is built only if a client waits for it, and only if it is small and the memory is free.
     /// Otherwise the client's member builds it from history.
     fn apply_one(&mut self, entry: &Entry, reply: Option<&Reply>) -> Result<Applied, ReadError> {
-        let Budgets { committed, all_build_answers, .. } = &*self.budgets;
+        let committed = &self.budgets.committed;
         let limit = match reply {
             None => return self.state.apply_within(entry, None),
             Some(Reply::Bare(_)) => return self.state.apply_within(entry, Some(Cost::default())),
-            // Twice the proposer's limits, because the state may have grown since.
-            Some(Reply::Proposer(_)) if !all_build_answers.load(Ordering::Relaxed) => {
-                let limit =
-                    Cost { keys: 2 * Cost::TXN.keys, work: 2 * Cost::TXN.work, ..Cost::ANY };
-                limit.with_memory(self.budgets.answer_bytes_max())
-            }
             Some(_) => Cost { keys: READ_KEYS_AHEAD as u64, ..Cost::TXN }
                 .with_memory(committed.free_bytes().min(BRIEF_ANSWER_BYTES)),
         };

@@ -245,7 +245,6 @@ impl Leases {
         let Parts { peers, published, clock, unlogged, .. } = &self.parts;
         let without_log = async {
             sleep(peers.timing().brief()).await;
-            unlogged.is_understood().then_some(())?;
             self.confirm_for(leadership, Some(id)).await.ok()??;
             let granted =
                 clock.renew_unlogged(id).filter(|_| noted(&published.view(), id).is_none())?;

@@ -244,7 +244,7 @@ impl PeerSide {
             vote: log.and_then(raft::ballot),
             repairs_log: running.is_none() && self.repairs_log.load(Ordering::Relaxed),
             process: self.parts.process,
-            health: Some(self.parts.health.report()),
+            health: None,
         }
     }
 

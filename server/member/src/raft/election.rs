@@ -41,9 +41,8 @@ impl Raft {
         let (own, last) = self.position().await?;
         let from = wire::from_ballot(request.transfer_from).ok();
         let has_left = |it: Leadership| {
-            let has_handed_over = from.is_none_or(|from| Leadership::from(&from) == it);
-            it.leader == MemberId(vote.leader_id.node_id)
-                || request.leadership_transfer && has_handed_over
+            let has_handed_over = from.is_some_and(|from| Leadership::from(&from) == it);
+            it.leader == MemberId(vote.leader_id.node_id) || has_handed_over
         };
         let is_free = match self.lead() {
             Lead::Known(leadership) => has_left(leadership),

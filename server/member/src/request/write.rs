@@ -334,7 +334,7 @@ impl Writer {
     ) -> Result<Written, RequestError> {
         let (Some(before), Ok(proposal)) = (applied.revision_before, decode_proposal(proposal))
         else {
-            // A leader of release 0.2.0 has built it within its own limits.
+            // The answer to a repeated request comes from its session, and not from history.
             let share = self.budgets.committed.try_take(applied.answer_bytes());
             return Written::whole(applied, share.unwrap_or_default());
         };

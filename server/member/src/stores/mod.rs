@@ -45,7 +45,7 @@ pub trait Stores: Send + Sync {
         Ok(())
     }
 
-    /// Lets stores have shards from now on, which no earlier release reads.
+    /// Lets stores have shards from now on, which releases before 0.3.0 cannot read.
     fn allow_shards(&self);
 
     /// Begins to copy the head of the live store without its garbage, while it stays in use. Only one new store is built

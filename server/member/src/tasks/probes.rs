@@ -17,7 +17,6 @@ use crate::cluster::Cluster;
 use crate::peer::contact::Round;
 use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane};
-use crate::peer::table::Standing;
 
 /// Members with their peer URLs.
 type Members = BTreeMap<MemberId, Vec<String>>;
@@ -139,17 +138,13 @@ impl Probe<'_> {
         let (peers, member, sent) = (&self.cluster.peers, self.member, Instant::now());
         link.send(self.cluster.report())?;
         let report = link.reply().await?;
-        let (took, tells_standing) =
-            (peers.presence().ran_since(sent), report.known_incarnation.is_some());
+        let took = peers.presence().ran_since(sent);
         peers.meters().with(member).answered(took);
         self.cluster.note_report(member, &report);
         peers.note_response(member, report, self.round, took, is_first);
         if is_first {
             peers.drop_channels(member);
-        }
-        // The greeting tells this member's address, and opens the connection that votes will need. Release 0.2.0 tells
-        // only there whether it accepts this member.
-        if is_first || !tells_standing && peers.standing_with(member) != Standing::Accepted {
+            // The greeting tells this member's address, and opens the connection that votes will need.
             let (peers, urls) = (peers.clone(), urls.to_vec());
             tokio::spawn(async move { peers.greet(member, &urls).await });
         }

@@ -15,8 +15,6 @@ use crate::apply::Applier;
 use crate::availability::Availability;
 use crate::cluster::{Cluster, has_started};
 use crate::handles::Handles;
-use crate::peer::identity::PROTOCOL;
-use crate::peer::table::PeerStatus;
 use crate::request::{Reader, Requests, Writer};
 use crate::threads::ReaderPool;
 
@@ -107,10 +105,7 @@ impl Readiness {
             let told = hear(peers, own, members.nodes, &self.applier, fence).await;
             let has_alarm =
                 self.cluster.view().alarms().iter().any(|it| it.1 == AlarmKind::Corrupt);
-            // The previous release has only the regular samples.
-            let is_older = |it: &PeerStatus| it.minor.is_some_and(|minor| minor < PROTOCOL.1);
-            let is_late = Instant::now() >= due || peers.table().values().any(is_older);
-            let is_overdue = is_late && contradicted(own, &told).is_none();
+            let is_overdue = Instant::now() >= due && contradicted(own, &told).is_none();
             if is_confirmed(own, &told, &members.voters)
                 || fence.is_raised()
                 || has_alarm

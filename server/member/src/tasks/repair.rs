@@ -35,7 +35,6 @@ use kvd_proto::peer::{self, FetchRecordsReply, FetchRecordsRequest, record_copy}
 use kvd_storage::fs::Disk;
 use kvd_storage::log::{RaftLog, Remains};
 use prost::Message as _;
-use tonic::Code;
 
 use self::verdict::{Own, Said, Verdict, verdict};
 use super::reclaim::fatal;
@@ -200,9 +199,6 @@ impl Repair {
         let at = heard.changes.iter().position(|change| *change == stub.change);
         let purged = self.log.state().purged.unwrap_or_default().index;
         let said = |reply: &Result<FetchRecordsReply, CallError>| match reply {
-            Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
-                Said::Outdated
-            }
             Err(_) => Said::Nothing,
             Ok(reply) => match at.and_then(|at| reply.copies.get(at)?.copy.as_ref()) {
                 Some(record_copy::Copy::Whole(_) | record_copy::Copy::Damaged(_)) => Said::Lacks,
@@ -221,7 +217,7 @@ impl Repair {
         verdict(own, &Vec::from_iter(heard.replies.iter().map(said)))
     }
 
-    /// Declares records lost. Returns those for which that has failed. The members that have answered know this entry.
+    /// Declares records lost. Returns those for which that has failed.
     async fn declare(&self, stubs: Vec<Record>) -> Vec<Lost> {
         let named = Vec::from_iter(stubs.iter().map(|stub| *stub.lost()));
         let Some(writer) = self.declarer.get().filter(|_| !stubs.is_empty()) else { return named };

@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -31,7 +30,7 @@ pub(super) async fn run(
     let (mut leads, mut probed) = (raft.leadership_changes(), peers.probed());
     let (mut handing_over, mut standing) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
     let (mut judge, mut now, mut judged_at) = (Judge::default(), Duration::ZERO, Instant::now());
-    let (mut giving_up, mut is_upgraded) = (pin!(Fuse::terminated()), false);
+    let mut giving_up = pin!(Fuse::terminated());
     // An entry that was known to be committed at this time, and is not in the log yet.
     let mut awaited: Option<(Index, Duration)> = None;
     loop {
@@ -73,10 +72,9 @@ pub(super) async fn run(
         {
             giving_up.set(attempt.fuse());
         }
-        if !is_upgraded && lead.known().is_some() && cluster.is_upgraded() {
-            is_upgraded = true;
+        // Without a leader, this member may have been started by mistake among members that cannot read shards.
+        if lead.known().is_some() {
             stores.allow_shards();
-            budgets.all_build_answers.store(true, Ordering::Relaxed);
         }
 
         let tick = situation.timing.tick();

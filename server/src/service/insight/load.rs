@@ -27,14 +27,8 @@ pub(super) struct Part {
 /// The sum of the parts, with at most `limit` rows in each ranking.
 pub(super) fn merge(now_ms: u64, limit: usize, parts: Vec<Part>) -> pb::LoadReply {
     let mut sum = Sum::new(now_ms);
-    let begun = |reply: &peer::AccountsReply| reply.load.as_ref().map_or(0, |load| load.begun_ms);
-    let is_past = parts.iter().any(|part| part.reply.as_ref().is_ok_and(|it| begun(it) > 0));
     for Part { member, arrived_ms, reply } in parts {
         match reply {
-            Ok(reply) if is_past && begun(&reply) == 0 => {
-                let error = "it runs an earlier release, which reports only the present".to_owned();
-                sum.reply.missing.push(pb::Missing { member, error });
-            }
             Ok(reply) => sum.add(&member, arrived_ms, reply),
             Err(error) => sum.reply.missing.push(pb::Missing { member, error }),
         }

@@ -11,9 +11,9 @@
 //! records again as new blocks, and a shard without a live block is deleted whole.
 //!
 //! Shards need format 5. A shard has about a sixteenth of the usable space, and at most 256 MiB. A store begins shards
-//! once its head has a quarter of a shard's size or 16 MiB, whichever is less, and all members have reported a release
-//! that reads them. Its older blocks then move like those of a sparse shard. Table rows, such as leases, stay in the
-//! head, which is copied whole.
+//! once its head has a quarter of a shard's size or 16 MiB, whichever is less, and its member has known a leader.
+//! Its older blocks then move like those of a sparse shard. Table rows, such as leases, stay in the head, which is
+//! copied whole.
 //!
 //! One database that reuses its own space would not suffice. Its file does not shrink after deletes, so the log and
 //! large values would never get that space, and nothing tells how much of it sled can still use.

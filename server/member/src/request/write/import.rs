@@ -15,13 +15,12 @@ use crate::{Caller, audit};
 const COPIES: u64 = 4;
 
 impl Writer {
-    /// The most bytes of a request with imports; `None` unless this cluster is the target of a migration, and all members
-    /// can read such entries.
+    /// The most bytes of a request with imports; `None` unless this cluster is the target of a migration.
     pub fn import_bytes_max(&self) -> Option<usize> {
         let bytes = self.budgets.memory.whole_answer_bytes() / COPIES;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(PEER_MESSAGE_BYTES_MAX / 2);
         let is_target = self.cluster.view().lease_terms(HOLD).is_some();
-        (is_target && self.cluster.is_upgraded()).then_some(bytes)
+        is_target.then_some(bytes)
     }
 
     /// Writes imports that grow the store by this much, and returns the store's revision afterwards. Fails if the first

@@ -11,8 +11,6 @@ pub(super) enum Said {
     Lacks,
     /// It has yet to apply the entry that writes the record, or has applied one that removes it. Waiting helps.
     Elsewhen,
-    /// Its release sends only whole states.
-    Outdated,
 }
 
 /// This member's situation.
@@ -44,8 +42,7 @@ pub(super) fn verdict(own: Own, others: &[Said]) -> Verdict {
     let has_none = |said: &Said| *said == Said::Lacks || (*said == Said::Nothing && may_be_silent);
     let is_last = others.iter().all(has_none);
     // A restart costs the cluster a member, so it is only for one that could not go on.
-    let may_be_behind = own.is_behind || others.contains(&Said::Outdated);
-    if (own.is_blocked && may_be_behind) || (is_last && own.has_whole_log) {
+    if (own.is_blocked && own.is_behind) || (is_last && own.has_whole_log) {
         Verdict::Rebuild
     } else if is_last && !own.is_blocked {
         Verdict::Declare
@@ -56,7 +53,7 @@ pub(super) fn verdict(own: Own, others: &[Said]) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::Said::{Elsewhen, Lacks, Nothing, Outdated};
+    use super::Said::{Elsewhen, Lacks, Nothing};
     use super::Verdict::{Declare, Rebuild, Wait};
     use super::*;
 
@@ -70,8 +67,6 @@ mod tests {
             (usual, &[Lacks, Lacks], Declare),
             (usual, &[Lacks, Nothing], Wait),
             (usual, &[Lacks, Elsewhen], Wait),
-            (given_up, &[Lacks, Outdated], Wait),
-            (blocked, &[Lacks, Outdated], Rebuild),
             (given_up, &[Lacks, Nothing], Declare),
             (given_up, &[Elsewhen, Nothing], Wait),
             (Own { has_whole_log: true, ..usual }, &[Lacks], Rebuild),
