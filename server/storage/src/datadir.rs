@@ -130,11 +130,12 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// The owner of a directory that no release since 0.2.0 has opened: these all create `member/snap`. It changes
+    /// The owner of a directory in which no release since 0.3.0 has run: these all write the copy of FORMAT. It changes
     /// nothing, and leaves errors to [`Self::open`].
     pub fn owner_before_upgrade(disk: &dyn Disk, root: &Path) -> Option<Identity> {
         let text = read_text(disk, root, Path::new(FORMAT)).ok()??;
-        parse_format(&text).ok().map(|(owner, _)| owner).filter(|_| !snap::is_guarded(disk))
+        let copy = read_text(disk, root, Path::new(FORMAT_COPY)).ok()?;
+        parse_format(&text).ok().map(|(owner, _)| owner).filter(|_| copy.is_none())
     }
 
     /// Locks a data directory and reads its identity, if it has ever been used.

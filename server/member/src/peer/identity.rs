@@ -16,14 +16,14 @@ use tonic::{Code, Request, Status};
 
 /// Version of the protocol between members. Each release raises the minor version. Another major version is refused; a
 /// newer minor version is accepted, because the newer member decides whether the two work together.
-pub(crate) const PROTOCOL: (u32, u32) = (1, 5);
+pub(crate) const PROTOCOL: (u32, u32) = (1, 6);
 
-/// The minor version of the previous release, 0.2.0. Members run beside no older one.
-pub(crate) const PREVIOUS_MINOR: u32 = 4;
+/// The minor version of the previous release, 0.3.0. Members run beside no older one.
+pub(crate) const PREVIOUS_MINOR: u32 = 5;
 
 /// The end of each message about a member that is older than that.
-pub(crate) const OUTDATED: &str = "a release before 0.2.0, which cannot run beside this one: upgrade all members to \
-    0.2.0 first, or stop all members and start them all with this release";
+pub(crate) const OUTDATED: &str = "a release before 0.3.0, which cannot run beside this one: upgrade all members to \
+    0.3.0 first, one release at a time, or stop all members and start them all with this release";
 
 /// etcd's words for a call from another cluster. Every release begins its refusal with them.
 pub(crate) const OTHER_CLUSTER: &str = "cluster ID mismatch";

@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::frames::Frames;
+use super::identity::PREVIOUS_MINOR;
 use super::pool::{CallError, Client, Lane, Peers};
 use super::upgrade::{APPENDS, PROPOSALS, READS, RENEWALS, REPORTS};
 use crate::limits::APPENDS_UNDER_WAY_MAX;
@@ -46,11 +47,16 @@ impl<Q: Linked> Link<Q> {
         let severed = Some(peers.note_opening(to)).filter(|_| lane == Lane::Requests);
         let frames = peers.frames(to, urls, Q::PATH).await?;
         peers.note_opened(to);
+        // An outdated member may accept frames too. A first report needs no question, because its reply has the version.
+        let may_send =
+            peers.minor_of(to).map_or(Q::PATH == REPORTS, |minor| minor >= PREVIOUS_MINOR);
+        if frames.is_none() || !may_send {
+            peers.ask(to, urls).await?;
+            peers.check_release(to)?;
+        }
         if let Some(frames) = frames {
             return Ok(Self { transport: Transport::Frames(frames), severed });
         }
-        peers.ask(to, urls).await?;
-        peers.check_release(to)?;
         let callee = Callee { peers: peers.clone(), id: to, client: peers.client(to, urls, lane) };
         // `reply` empties the queue. Only appends are sent several times in a row without it.
         let (requests, queued) = mpsc::channel(APPENDS_UNDER_WAY_MAX);

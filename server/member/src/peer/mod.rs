@@ -5,8 +5,8 @@
 //!   (`frames.rs`), each kind on a connection of its own. Everything else is a gRPC call.
 //! - The member that connects asks to change the protocol of an HTTP connection (`upgrade.rs`), so frames and calls
 //!   share the port, its TLS and the checks of identity. If a proxy refuses this, `link.rs` uses calls instead.
-//! - Members run only beside the previous release, which knows every kind of entry. Each link proves the other end's
-//!   release before it carries anything, and a member refuses the calls of an older one (`table.rs`).
+//! - Members run only beside the previous release, which knows every kind of entry. Greetings and reports tell a
+//!   member's release. A member opens no link to an older one, and refuses its calls (`table.rs`).
 //! - Connections use the addresses in the newest View. If a member's URL changes, its old address stays in use until it
 //!   answers at the new one (`address.rs`).
 //!

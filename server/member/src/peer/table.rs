@@ -30,7 +30,7 @@ pub(crate) type Table = BTreeMap<MemberId, PeerStatus>;
 pub(crate) struct PeerStatus {
     pub(crate) contact: Contact,
     /// The minor version of the protocol with which it was last heard.
-    pub(crate) minor: Option<u32>,
+    pub(super) minor: Option<u32>,
     pub(crate) standing: Standing,
     pub(super) address: Address,
     pub(super) suspicion: Suspicion,
@@ -116,9 +116,14 @@ impl Peers {
         self.table().iter().any(|(id, it)| is_other(id) && it.standing == Standing::Accepted)
     }
 
+    /// The minor version of the protocol with which a member was last heard.
+    pub(super) fn minor_of(&self, member: MemberId) -> Option<u32> {
+        self.table().get(&member)?.minor
+    }
+
     /// Refuses a member that was last heard with a release before the previous one. It would stop at newer entries.
     pub(crate) fn check_release(&self, member: MemberId) -> Result<(), Status> {
-        match self.table().get(&member).and_then(|it| it.minor) {
+        match self.minor_of(member) {
             Some(..PREVIOUS_MINOR) => {
                 Err(Status::failed_precondition(format!("member {member} runs {OUTDATED}")))
             }
@@ -174,9 +179,14 @@ impl Peers {
         self.inner.hurry.subscribe()
     }
 
+    /// Notes the version in a report, and refuses the report if its member is outdated.
+    pub(crate) fn admit_report(&self, from: MemberId, report: &Report) -> Result<(), Status> {
+        self.heard_version(from, report.protocol_minor);
+        self.check_release(from)
+    }
+
     /// Takes the report in a member's call.
     pub(crate) fn note_call(&self, from: MemberId, report: Report) {
-        self.heard_version(from, report.protocol_minor.max(PREVIOUS_MINOR));
         let is_back = self.change(from, |it| {
             let (timing, was_absent) = (self.timing_of(it), self.present(it).is_none());
             it.contact.note_call(report, Instant::now(), timing);
@@ -196,7 +206,6 @@ impl Peers {
         took: Duration,
         is_first: bool,
     ) {
-        self.heard_version(from, report.protocol_minor.max(PREVIOUS_MINOR));
         if let Some(known) = report.known_incarnation {
             self.note_standing(from, Ok(known));
         }
@@ -230,7 +239,7 @@ impl Peers {
     /// Notes a member's minor version of the protocol.
     pub(crate) fn heard_version(&self, member: MemberId, minor: u32) {
         let before = self.change(member, |it| it.minor.replace(minor));
-        if minor < PREVIOUS_MINOR && before != Some(minor) {
+        if minor < PREVIOUS_MINOR && before.is_none_or(|before| before >= PREVIOUS_MINOR) {
             tracing::warn!(%member, "another member is refused: it runs {OUTDATED}");
         }
     }

@@ -305,6 +305,7 @@ impl PeerSide {
     /// Takes another member's report, and responds with this member's.
     pub fn exchange(&self, caller: MemberId, report: peer::Report) -> Result<peer::Report, Status> {
         let cluster = &self.running()?.cluster;
+        cluster.peers.admit_report(caller, &report)?;
         cluster.note_report(caller, &report);
         cluster.peers.note_call(caller, report);
         let known_incarnation = Some(self.known(caller).map_or(0, |incarnation| incarnation.0));

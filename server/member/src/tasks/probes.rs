@@ -138,6 +138,7 @@ impl Probe<'_> {
         let (peers, member, sent) = (&self.cluster.peers, self.member, Instant::now());
         link.send(self.cluster.report())?;
         let report = link.reply().await?;
+        peers.admit_report(member, &report)?;
         let took = peers.presence().ran_since(sent);
         peers.meters().with(member).answered(took);
         self.cluster.note_report(member, &report);

@@ -42,7 +42,7 @@ pub(super) fn create(disk: &dyn Disk) -> io::Result<()> {
     disk.sync_dir(Path::new(MEMBER))
 }
 
-pub(super) fn is_guarded(disk: &dyn Disk) -> bool {
+fn is_guarded(disk: &dyn Disk) -> bool {
     disk.list(&Path::new(SNAP).join(GUARD)).is_ok()
 }
 
