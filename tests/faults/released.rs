@@ -57,6 +57,15 @@ const F25E249: Release = Release {
     has_quota: true,
 };
 
+const E0150D2: Release = Release {
+    commit: "e0150d2",
+    revision: 10_097,
+    hash: 2_499_555_888,
+    lease: (3_063_068_856_356_093_151, 100_000_000, "app/leased"),
+    has_users: true,
+    has_quota: true,
+};
+
 /// The password of both users.
 const PASSWORD: &str = "secret";
 /// The peer ports of `m0` to `m2` on 127.0.0.1. The data directories store them, so a test cannot choose others.
@@ -89,6 +98,22 @@ fn data_directories_of_f25e249_open_whole() -> Result<()> {
     founders.members.iter().try_for_each(|member| archive.check(member))?;
     let request_id = "5863a1ac2c2df3a7.117.1.0";
     founders.members.iter().try_for_each(|member| check_session(member, request_id, &F25E249))
+}
+
+#[test]
+fn data_directories_of_e0150d2_open_whole() -> Result<()> {
+    let archive = Archive::unpack(&E0150D2)?;
+    let founders = archive.start_founders()?;
+    founders.members.iter().try_for_each(|member| archive.check(member))?;
+    let request_id = "c3fcc73775d5a84a.10118.1.0";
+    founders.members.iter().try_for_each(|member| check_session(member, request_id, &E0150D2))
+}
+
+/// The snapshot has 22 MB, so it is restored only once.
+#[test]
+fn the_snapshot_of_e0150d2_restores_whole() -> Result<()> {
+    let archive = Archive::unpack(&E0150D2)?;
+    archive.check(&archive.restore("exact", &[&["snap.db"][..], &KEEP_HISTORY].concat())?)
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn the_way_back_is_open_until_the_log_has_a_new_kind_of_entry() -> Result<()> {
     kvctl(member, &["put", "k", "v"])?;
     kvctl(member, &["lease", "grant", "600"])?;
     let [first, second] = RELEASES.map(released);
-    for program in [released("f25e249")?, first?, second?, programs::kvd()?] {
+    for program in [released("e0150d2")?, released("f25e249")?, first?, second?, programs::kvd()?] {
         member.terminate()?;
         install(&program, &installed)?;
         member.restart()?;

@@ -36,11 +36,12 @@ struct Release {
 
 const DF77319: Release = Release { commit: "df77319", has_users: false };
 const A91B04F: Release = Release { commit: "a91b04f", has_users: true };
-/// The previous release. Members run beside no older one.
 const F25E249: Release = Release { commit: "f25e249", has_users: true };
+/// The previous release. Members run beside no older one.
+const E0150D2: Release = Release { commit: "e0150d2", has_users: true };
 
 /// The two ways of an upgrade from an older release.
-const WAYS: [&str; 2] = ["upgrade all members to 0.2.0 first", "stop all members"];
+const WAYS: [&str; 2] = ["upgrade all members to 0.3.0 first", "stop all members"];
 
 /// The password of all users.
 const PASSWORD: &str = "secret";
@@ -62,6 +63,16 @@ fn df77319_is_replaced_only_if_all_members_stop() -> Result<()> {
 #[test]
 fn a91b04f_is_replaced_only_if_all_members_stop() -> Result<()> {
     replace_all_at_once(&A91B04F)
+}
+
+#[test]
+fn f25e249_is_replaced_only_if_all_members_stop() -> Result<()> {
+    replace_all_at_once(&F25E249)
+}
+
+#[test]
+fn kvctl_of_e0150d2_works_with_the_new_kvd() -> Result<()> {
+    use_released_kvctl(&E0150D2)
 }
 
 #[test]
@@ -97,14 +108,23 @@ fn a_snapshot_that_a91b04f_saves_restores_whole() -> Result<()> {
 /// df77319 writes no backups.
 #[test]
 fn a_backup_that_a91b04f_writes_restores_whole() -> Result<()> {
-    let release = &A91B04F;
+    restore_backup(&A91B04F, |_| Ok(()))
+}
+
+/// A member completes its journal when it stops, so the test need not wait for the next upload.
+#[test]
+fn a_backup_that_e0150d2_writes_restores_whole() -> Result<()> {
+    restore_backup(&E0150D2, |cluster| cluster.member(0).terminate().map(drop))
+}
+
+fn restore_backup(release: &Release, after_writes: fn(&mut Cluster) -> Result<()>) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let key_file = directory.path().join("key");
     std::fs::write(&key_file, "5a".repeat(32))?;
     let key = format!("--backup-key-file={}", key_file.display());
     let location = format!("file://{}/backups", directory.path().display());
     let flags = [format!("--backup-to={location}"), key.clone()];
-    let cluster = Cluster::start(&Program::Kvd(release.program("kvd")?), 1, &flags)?;
+    let mut cluster = Cluster::start(&Program::Kvd(release.program("kvd")?), 1, &flags)?;
     let endpoints = cluster.endpoints();
     let kvctl = Kvctl::new(release.program("kvctl")?, &endpoints);
     // All writes come after the backup's snapshot, so only the journal has them.
@@ -116,6 +136,7 @@ fn a_backup_that_a91b04f_writes_restores_whole() -> Result<()> {
         Ok(())
     })?;
     let expected = fill(release, &endpoints)?;
+    after_writes(&mut cluster)?;
     let at = format!("--at={}", expected.revision);
     let restored =
         wait::ok("the journal has all writes", || restore(release, &[&location, &key, &at]))?;
@@ -286,7 +307,7 @@ fn restart_all(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn the_previous_release_is_replaced_member_by_member() -> Result<()> {
-    let release = &F25E249;
+    let release = &E0150D2;
     let directory = tempfile::tempdir()?;
     let installed = directory.path().join("kvd");
     // The first call may build kvd, which must not happen under load.
@@ -333,7 +354,7 @@ fn the_previous_release_is_replaced_member_by_member() -> Result<()> {
 /// A follower that is stopped for long gets a snapshot: a new one from an old leader, then an old one from a new leader.
 #[test]
 fn members_of_the_previous_release_and_new_members_exchange_snapshots() -> Result<()> {
-    let release = &F25E249;
+    let release = &E0150D2;
     let directory = tempfile::tempdir()?;
     let installed = directory.path().join("kvd");
     install(&release.program("kvd")?, &installed)?;

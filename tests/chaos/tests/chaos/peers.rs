@@ -23,7 +23,7 @@ fn a_rolling_upgrade_from_the_previous_release_is_valid() -> Result<()> {
     let flags = format!(
         "--workload=append,watch,kubernetes --faults=upgrade --rounds=3 --fault-time=2s --users --quotas \
          --upgrade-from={}",
-        installed("released/f25e249/kvd")?.display()
+        installed("released/e0150d2/kvd")?.display()
     );
     Run::of(&kvd()?, &flags)?
         .ends(0, &["start-upgrade: m2", "Porcupine, operations: valid"])
