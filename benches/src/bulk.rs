@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use bytes::Bytes;
 use clap::Args;
 use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::request_op::Request;
@@ -88,7 +89,7 @@ async fn one_load(
     round: usize,
 ) -> Result<Loaded> {
     let (common, keys) = (&arguments.common, arguments.keys);
-    let cluster = common.start(report, target, &[]).await?;
+    let cluster = common.start(report, target).await?;
     let device = Device::under(cluster.folder())?;
     let (before, bytes_before, begin) = (cluster.usage()?, device.written_bytes(), Instant::now());
     fill(&cluster, keys, arguments.value_bytes, 1).await?;
@@ -120,44 +121,15 @@ pub(crate) async fn fill(
     value_bytes: usize,
     connections_per_member: usize,
 ) -> Result<()> {
-    let batch = batch(value_bytes);
-    in_batches(cluster, keys, batch, connections_per_member, puts(u64::MAX, value_bytes)).await
-}
-
-/// Puts per transaction, which stays well below the request limit of 1.5 MiB (etcd's default).
-pub(crate) fn batch(value_bytes: usize) -> u64 {
-    BATCH.min(1_000_000 / (value_bytes as u64 + 64)).max(1)
-}
-
-/// The puts of `count` operations; keys are written in rotation.
-pub(crate) fn puts(
-    keys: u64,
-    value_bytes: usize,
-) -> impl Fn(u64) -> Request + Clone + Send + 'static {
-    let values = value_pool(value_bytes);
-    move |number| {
-        let start = usize::try_from(number).unwrap_or(0) % (values.len() - value_bytes + 1);
-        let value = values.slice(start..start + value_bytes);
-        Request::RequestPut(PutRequest { key: key(number % keys), value, ..Default::default() })
-    }
-}
-
-/// Does all operations from zero to `count`, in transactions; returns when all are acknowledged.
-pub(crate) async fn in_batches(
-    cluster: &Cluster,
-    count: u64,
-    batch: u64,
-    connections_per_member: usize,
-    operation: impl Fn(u64) -> Request + Clone + Send + 'static,
-) -> Result<()> {
     let next = Arc::new(AtomicU64::new(0));
+    let values = value_pool(value_bytes);
     let mut loaders = JoinSet::new();
     for url in cluster.urls() {
         for _ in 0..connections_per_member {
             let connection = Connection::open(&url).await?;
             for _ in 0..IN_FLIGHT {
                 let kv = KvClient::new(connection.clone());
-                loaders.spawn(load(kv, Arc::clone(&next), count, batch, operation.clone()));
+                loaders.spawn(load(kv, Arc::clone(&next), keys, values.clone(), value_bytes));
             }
         }
     }
@@ -171,17 +143,23 @@ async fn load(
     mut kv: KvClient<Connection>,
     next: Arc<AtomicU64>,
     count: u64,
-    batch: u64,
-    operation: impl Fn(u64) -> Request,
+    values: Bytes,
+    value_bytes: usize,
 ) -> Result<()> {
+    // A transaction stays well below the request limit of 1.5 MiB (etcd's default).
+    let batch = BATCH.min(1_000_000 / (value_bytes as u64 + 64)).max(1);
+    let put = |number: u64| {
+        let start = usize::try_from(number).unwrap_or(0) % (values.len() - value_bytes + 1);
+        let value = values.slice(start..start + value_bytes);
+        Request::RequestPut(PutRequest { key: key(number), value, ..Default::default() })
+    };
     loop {
         let first = next.fetch_add(batch, Ordering::Relaxed);
         if first >= count {
             return Ok(());
         }
         let operations = first..count.min(first + batch);
-        let success =
-            operations.map(|number| RequestOp { request: Some(operation(number)) }).collect();
+        let success = operations.map(|number| RequestOp { request: Some(put(number)) }).collect();
         kv.txn(TxnRequest { success, ..Default::default() }).await?;
     }
 }

@@ -16,7 +16,7 @@ use crate::process::{ThreadUsage, threads_of};
 use crate::report::{Measurement, Report};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
-use crate::watchers::{KeyRange, Plan, Reading, Watchers};
+use crate::watchers::{KeyRange, Plan, Watchers};
 use crate::workload::Workload;
 
 /// Threads in the table: the others are far from full.
@@ -89,7 +89,7 @@ impl Measurement for Round {
 pub(crate) async fn run(arguments: CeilingsArguments) -> Result<()> {
     ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
-        let cluster = arguments.common.start(report, target, &[]).await?;
+        let cluster = arguments.common.start(report, target).await?;
         one_turn(&arguments, &cluster, target, round).await
     };
     let line = |row: &Round| {
@@ -156,7 +156,6 @@ async fn plan(arguments: &CeilingsArguments, cluster: &Cluster) -> Result<Plan> 
         urls: cluster.urls_leader_first().await?,
         connections: arguments.watchers,
         threads: 1,
-        reading: Reading::Now,
     })
 }
 

@@ -174,13 +174,13 @@ pub(crate) async fn measure<Row: Serialize>(
 ) -> Result<Round> {
     let mut planes = Vec::new();
     for number in 0..count {
-        let cluster = common.start(report, target, &[]).await;
+        let cluster = common.start(report, target).await;
         let plane = async { ControlPlane::open(cluster?).await }.await;
         planes.push(plane.with_context(|| format!("{number} clusters run already"))?);
     }
     let mut neighbour = None;
     if let Some(trouble) = conditions.neighbour {
-        neighbour = Some((trouble, common.start(report, target, &[]).await?));
+        neighbour = Some((trouble, common.start(report, target).await?));
     }
     let pids =
         planes.iter().flat_map(|it| (0..common.members).map(|member| it.cluster.pid(member)));

@@ -18,7 +18,7 @@ use crate::quantiles::Quantiles;
 use crate::report::{Measurement, Report, say};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
-use crate::watchers::{KeyRange, Plan, Reading, Receipt, Watchers};
+use crate::watchers::{KeyRange, Plan, Receipt, Watchers};
 
 /// Common prefix of all keys, which is also watched as a range.
 const PREFIX: &str = "watched/";
@@ -43,9 +43,9 @@ pub(crate) struct FanOutArguments {
     rounds: usize,
 }
 
-/// Options for watchers and puts, shared by all commands that have both.
+/// Options for watchers and puts.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct ShapeArguments {
+struct ShapeArguments {
     /// Streams that the watchers share [default: one per watcher].
     #[arg(long)]
     streams: Option<usize>,
@@ -68,7 +68,7 @@ pub(crate) struct ShapeArguments {
 
 impl ShapeArguments {
     /// Refuses settings that cannot be measured.
-    pub(crate) fn check(&self) -> Result<()> {
+    fn check(&self) -> Result<()> {
         ensure!(self.seconds > 0.0, "--seconds must be greater than 0");
         check_value_bytes(self.value_bytes)?;
         ensure!(self.keys > 0, "--keys must be at least one");
@@ -113,26 +113,26 @@ impl Measurement for Round {
 
 /// Lag of events.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Lag {
+struct Lag {
     /// From sending the put until the watcher has the event.
-    pub(crate) from_sent: Quantiles,
+    from_sent: Quantiles,
     /// From the put's answer until the watcher has the event; zero if the event came first.
-    pub(crate) from_answer: Quantiles,
+    from_answer: Quantiles,
     /// From sending the put to its answer.
-    pub(crate) put: Quantiles,
+    put: Quantiles,
     /// From the moment a put was due until it was sent: the load generator's own delay, which no
     /// other figure includes.
-    pub(crate) delay: Quantiles,
+    delay: Quantiles,
 }
 
 /// Result of one window of a fan-out.
-pub(crate) struct FanOut {
+struct FanOut {
     /// Lag of events.
-    pub(crate) lag: Lag,
+    lag: Lag,
     /// Cost of the window. Its latencies are empty.
-    pub(crate) cost: Measured,
+    cost: Measured,
     /// Consumption of the servers, before the watches were opened and after the window's last put.
-    pub(crate) usage: (Usage, Usage),
+    usage: (Usage, Usage),
 }
 
 /// Measures and writes the report.
@@ -156,9 +156,9 @@ async fn one_turn(
     round: usize,
 ) -> Result<()> {
     for &watchers in &arguments.watchers {
-        let cluster = arguments.common.start(report, target, &[]).await?;
+        let cluster = arguments.common.start(report, target).await?;
         let puts_per_second = arguments.events / watchers as f64;
-        let measured = fan_out(&cluster, arguments.shape, watchers, puts_per_second, false)
+        let measured = fan_out(&cluster, arguments.shape, watchers, puts_per_second)
             .await
             .with_context(|| format!("target {}", target.name))?;
         let events = measured.lag.from_sent.count;
@@ -189,21 +189,18 @@ async fn one_turn(
     Ok(())
 }
 
-/// Opens the watches, puts at the given rate, and checks and measures the events. With `slow`, an
-/// additional watcher reads nothing until the window is over; its events are checked, not measured.
-pub(crate) async fn fan_out(
+/// Opens the watches, puts at the given rate, and checks and measures the events.
+async fn fan_out(
     cluster: &Cluster,
     shape: ShapeArguments,
     watchers: usize,
     puts_per_second: f64,
-    slow: bool,
 ) -> Result<FanOut> {
     let urls = cluster.urls_leader_first().await?;
-    // Otherwise a member that is behind would send its new watchers the previous window's puts.
+    // Every member must be up to date before its watches open.
     cluster.caught_up().await?;
     let before = cluster.usage()?;
     let readers = Watchers::open(plan(shape, &urls, watchers)).await?;
-    let sleeper = if slow { Some(Watchers::open(slow_plan(shape, &urls)).await?) } else { None };
     let pace = Pace {
         per_second: puts_per_second,
         prefix: PREFIX,
@@ -219,10 +216,6 @@ pub(crate) async fn fan_out(
     write_last(&urls[0], pace).await?;
     let receipts = readers.finish().await?;
     check_all(&written, &receipts)?;
-    if let Some(sleeper) = sleeper {
-        let receipts = sleeper.finish().await.context("the watcher that did not read")?;
-        check_all(&written, &receipts).context("the watcher that did not read")?;
-    }
     let lag = lag(&written, &receipts, window)?;
     Ok(FanOut { lag, cost, usage: (before, after) })
 }
@@ -242,18 +235,7 @@ fn plan(shape: ShapeArguments, urls: &[String], watchers: usize) -> Plan {
         streams[watcher % count].push(watched(shape));
     }
     let (connections, threads) = (shape.connections, shape.threads);
-    Plan { streams, urls: urls.to_vec(), connections, threads, reading: Reading::Now }
-}
-
-/// One watcher at the leader.
-fn slow_plan(shape: ShapeArguments, urls: &[String]) -> Plan {
-    Plan {
-        streams: vec![vec![watched(shape)]],
-        urls: urls.to_vec(),
-        connections: 1,
-        threads: 1,
-        reading: Reading::Later,
-    }
+    Plan { streams, urls: urls.to_vec(), connections, threads }
 }
 
 /// Fails unless every watcher has every put, in revision order.

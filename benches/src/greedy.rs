@@ -160,7 +160,7 @@ async fn one_turn(
     target: &Target,
     round: usize,
 ) -> Result<Round> {
-    let cluster = arguments.common.start(report, target, &[]).await?;
+    let cluster = arguments.common.start(report, target).await?;
     let urls = cluster.urls_leader_first().await?;
     let mut flags = vec![
         format!("-greedy={}", load.name()),
@@ -174,8 +174,7 @@ async fn one_turn(
         flags.push(format!("-greedy-urls={}", through.choose(&urls)?.join(",")));
     }
     let term = status(&urls[0]).await?.raft_term;
-    let running = steady.start(arguments.through.choose(&urls)?, arguments.seconds, &flags).await?;
-    let outcome = running.finish().await?;
+    let outcome = steady.run(arguments.through.choose(&urls)?, arguments.seconds, &flags).await?;
     Ok(Round {
         target: target.name.clone(),
         round,

@@ -130,7 +130,7 @@ pub(crate) async fn run(arguments: KubeArguments) -> Result<()> {
     ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     ensure!(arguments.nodes > 0, "--nodes must be at least one");
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
-        let cluster = arguments.common.start(report, target, &[]).await?;
+        let cluster = arguments.common.start(report, target).await?;
         largest(&arguments, &cluster, target, round).await
     };
     let line = |row: &Round| {

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::Common;
 use crate::drive::{WARM_UP, Window};
-use crate::leases::{Deletions, End, Grants, all_gone, count, grant_all};
+use crate::leases::{Deletions, Grants, all_gone, count, grant_all};
 use crate::pace::{Pace, Writer, check_value_bytes};
 use crate::process::Usage;
 use crate::quantiles::Quantiles;
@@ -124,13 +124,13 @@ async fn one_turn(
     round: usize,
 ) -> Result<Round> {
     let common = &arguments.common;
-    let cluster = common.start(report, target, &[]).await?;
+    let cluster = common.start(report, target).await?;
     let begin = Instant::now();
     let end = begin + Duration::from_secs(arguments.ttl);
     let grants = Grants {
         leases: arguments.leases,
         with_keys: !arguments.without_keys,
-        end: End::At(end),
+        end,
         granters: arguments.granters,
     };
     grant_all(&cluster, grants).await?;

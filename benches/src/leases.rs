@@ -39,26 +39,10 @@ const PREFIX_END: &str = "leased0";
 /// server.
 const LIST_POLL: Duration = Duration::from_millis(500);
 
-/// When granted leases expire if they are not renewed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum End {
-    /// All of them within the second after this moment.
-    At(Instant),
-    /// Each of them this many seconds after its grant.
-    After(i64),
-}
-
-impl End {
-    /// Time to live for a lease that is granted now, in whole seconds.
-    fn ttl(self) -> i64 {
-        match self {
-            Self::At(moment) => {
-                let left = moment.saturating_duration_since(Instant::now()).as_secs();
-                i64::try_from(left).unwrap_or(i64::MAX - 1) + 1
-            }
-            Self::After(seconds) => seconds,
-        }
-    }
+/// The TTL in seconds of a lease that is granted now and expires within the second after `end`.
+fn ttl_until(end: Instant) -> i64 {
+    let left = end.saturating_duration_since(Instant::now()).as_secs();
+    i64::try_from(left).unwrap_or(i64::MAX - 1) + 1
 }
 
 /// Leases to grant.
@@ -68,8 +52,8 @@ pub(crate) struct Grants {
     pub(crate) leases: u64,
     /// Whether to attach a key to each.
     pub(crate) with_keys: bool,
-    /// When they expire.
-    pub(crate) end: End,
+    /// They expire within the second after this moment.
+    pub(crate) end: Instant,
     /// Clients that grant concurrently.
     pub(crate) granters: usize,
 }
@@ -101,7 +85,7 @@ async fn grant_batches(connection: Connection, next: Arc<AtomicU64>, grants: Gra
         }
         let mut puts = Vec::new();
         for number in first..grants.leases.min(first + BATCH) {
-            let ttl = grants.end.ttl();
+            let ttl = ttl_until(grants.end);
             let granted = lease.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?.into_inner();
             ensure!(granted.ttl == ttl, "asked for {ttl} seconds, granted {}", granted.ttl);
             let key = format!("{PREFIX}{number:010}").into();
@@ -192,8 +176,7 @@ mod tests {
     #[test]
     fn leases_granted_at_different_moments_end_in_the_same_second() {
         let end = Instant::now() + Duration::from_millis(10_500);
-        assert_eq!(End::At(end).ttl(), 11);
-        assert_eq!(End::At(end - Duration::from_secs(1)).ttl(), 10);
-        assert_eq!(End::After(60).ttl(), 60);
+        assert_eq!(ttl_until(end), 11);
+        assert_eq!(ttl_until(end - Duration::from_secs(1)), 10);
     }
 }

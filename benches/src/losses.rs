@@ -18,7 +18,7 @@ use crate::pace::{LAST, SEQUENCE_BYTES, value};
 use crate::report::{Measurement, Report, median, ratios};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
-use crate::watchers::{KeyRange, Plan, Reading, Watchers};
+use crate::watchers::{KeyRange, Plan, Watchers};
 use crate::workload::{Workload, value_pool};
 use crate::{Common, density};
 
@@ -133,7 +133,7 @@ async fn measure(
     match case {
         Case::Requests(workload, clients, connections, is_encrypted) => {
             let target = if is_encrypted { &target.encrypted() } else { target };
-            let cluster = common.start(report, target, &[]).await?;
+            let cluster = common.start(report, target).await?;
             if workload.reads() {
                 fill(&cluster, KEYS, VALUE_BYTES, THREADS).await?;
             }
@@ -154,7 +154,7 @@ async fn measure(
             Ok((name, measured.operations() as f64 / measured.seconds))
         }
         Case::Watchers => {
-            let cluster = common.start(report, target, &[]).await?;
+            let cluster = common.start(report, target).await?;
             Ok((format!("events/s, {WATCHERS} watchers"), events_per_second(&cluster).await?))
         }
         Case::SmallClusters => {
@@ -172,8 +172,7 @@ async fn events_per_second(cluster: &Cluster) -> Result<f64> {
     let (urls, key) = (cluster.urls_leader_first().await?, Bytes::from_static(b"watched"));
     let kv = KvClient::new(Connection::open(&urls[0]).await?);
     let streams = vec![vec![KeyRange { key: key.clone(), range_end: Bytes::new() }]; WATCHERS];
-    let plan =
-        Plan { streams, urls, connections: WATCHERS, threads: THREADS, reading: Reading::Now };
+    let plan = Plan { streams, urls, connections: WATCHERS, threads: THREADS };
     let (watchers, pool) = (Watchers::open(plan).await?, value_pool(SEQUENCE_BYTES));
     let begin = Instant::now();
     let put = async |sequence: u32, due_millis: u32| {

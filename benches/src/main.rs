@@ -6,7 +6,6 @@
 
 mod bulk;
 mod ceilings;
-mod compaction;
 mod connection;
 mod density;
 mod distance;
@@ -16,14 +15,9 @@ mod fan_out;
 mod floor;
 mod go;
 mod greedy;
-mod handshakes;
-mod idle_watches;
-mod join;
 mod kube;
 mod lease_expiry;
-mod lease_memory;
 mod leases;
-mod logins;
 mod losses;
 mod machine;
 mod objects;
@@ -34,8 +28,6 @@ mod ranges;
 mod report;
 mod restart;
 mod run;
-mod sick;
-mod slow_watcher;
 mod snapshot;
 mod steady;
 mod summary;
@@ -78,24 +70,10 @@ enum Command {
     Load(bulk::LoadArguments),
     /// Lag of events to many watchers, at a given rate.
     FanOut(fan_out::FanOutArguments),
-    /// Throughput of puts with and without many watches on other keys.
-    IdleWatches(idle_watches::IdleWatchesArguments),
-    /// Lag of watchers with and without another one that never reads.
-    SlowWatcher(slow_watcher::SlowWatcherArguments),
-    /// Latency of puts while a member joins, and how soon it votes.
-    Join(join::JoinArguments),
     /// Latency of puts while many leases expire in the same second.
     LeaseExpiry(lease_expiry::LeaseExpiryArguments),
-    /// Latency of puts while most of history is compacted, and the disk space that becomes free.
-    Compaction(compaction::CompactionArguments),
     /// Latency of puts while snapshots are taken.
     Snapshot(snapshot::SnapshotArguments),
-    /// TLS handshakes a second, and memory of a member with many encrypted connections.
-    Handshakes(handshakes::HandshakesArguments),
-    /// Latency of puts while others guess passwords.
-    Logins(logins::LoginsArguments),
-    /// Memory of each member with many leases.
-    LeaseMemory(lease_memory::LeaseMemoryArguments),
     /// The rate at which each thread of a member would be full.
     Ceilings(ceilings::CeilingsArguments),
     /// The largest Kubernetes cluster whose writes stay quick.
@@ -104,8 +82,6 @@ enum Command {
     Objects(objects::ObjectsArguments),
     /// Latency of small writes beside a greedy client, and that client's rate.
     Greedy(greedy::GreedyArguments),
-    /// Failures and latency of writes while one member has a sick disk or peer port.
-    Sick(sick::SickArguments),
     /// CPU time, memory, disk and latency of many clusters, each with an idle control plane.
     Density(density::DensityArguments),
     /// Compares a build with an earlier one in the main loads, and fails if one has become slower.
@@ -188,20 +164,12 @@ async fn execute(command: Command) -> Result<()> {
         Command::Restart(arguments) => Box::pin(restart::run(arguments)).await,
         Command::Load(arguments) => Box::pin(bulk::run(arguments)).await,
         Command::FanOut(arguments) => Box::pin(fan_out::run(arguments)).await,
-        Command::IdleWatches(arguments) => Box::pin(idle_watches::run(arguments)).await,
-        Command::SlowWatcher(arguments) => Box::pin(slow_watcher::run(arguments)).await,
-        Command::Join(arguments) => Box::pin(join::run(arguments)).await,
         Command::LeaseExpiry(arguments) => Box::pin(lease_expiry::run(arguments)).await,
-        Command::Compaction(arguments) => Box::pin(compaction::run(arguments)).await,
         Command::Snapshot(arguments) => Box::pin(snapshot::run(arguments)).await,
-        Command::Handshakes(arguments) => Box::pin(handshakes::run(arguments)).await,
-        Command::Logins(arguments) => Box::pin(logins::run(arguments)).await,
-        Command::LeaseMemory(arguments) => Box::pin(lease_memory::run(arguments)).await,
         Command::Ceilings(arguments) => Box::pin(ceilings::run(arguments)).await,
         Command::Kube(arguments) => Box::pin(kube::run(arguments)).await,
         Command::Objects(arguments) => Box::pin(objects::run(arguments)).await,
         Command::Greedy(arguments) => Box::pin(greedy::run(arguments)).await,
-        Command::Sick(arguments) => Box::pin(sick::run(arguments)).await,
         Command::Density(arguments) => Box::pin(density::run(arguments)).await,
         Command::Losses(arguments) => Box::pin(losses::run(arguments)).await,
         Command::Summary(arguments) => summary::summarize(&arguments),

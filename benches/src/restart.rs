@@ -56,7 +56,7 @@ pub(crate) async fn run(arguments: RestartArguments) -> Result<()> {
     let mut report = Report::new("restart");
     let common = &arguments.common;
     for target in &common.targets {
-        let mut cluster = common.start(&mut report, target, &[]).await?;
+        let mut cluster = common.start(&mut report, target).await?;
         fill(&cluster, arguments.keys, arguments.value_bytes, 1).await?;
         for round in 1..=arguments.rounds {
             let row = one_round(&arguments, &mut cluster, target, round).await?;

@@ -101,7 +101,7 @@ async fn one_turn(
     round: usize,
 ) -> Result<()> {
     let common = &arguments.common;
-    let cluster = common.start(report, target, &[]).await?;
+    let cluster = common.start(report, target).await?;
     let idle = cluster.usage()?;
     if workload.reads() {
         fill(&cluster, arguments.keys, arguments.value_bytes, arguments.threads).await?;

@@ -84,7 +84,7 @@ pub(crate) async fn run(arguments: SnapshotArguments) -> Result<()> {
     ensure!(arguments.seconds > 0.0, "--seconds must be greater than 0");
     check_value_bytes(arguments.value_bytes)?;
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
-        let cluster = arguments.common.start(report, target, &[]).await?;
+        let cluster = arguments.common.start(report, target).await?;
         fill(&cluster, arguments.keys, arguments.value_bytes, 1).await?;
         cluster.caught_up().await?;
         take_snapshots(&arguments, &cluster, target, round).await

@@ -3,13 +3,12 @@
 //! A wait counts from the moment at which the write was due, and a failed write counts with its wait too.
 
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::process::Command;
 
 use crate::Common;
 use crate::drive::histogram;
@@ -53,14 +52,14 @@ impl<'a> Steady<'a> {
         Ok(Self { program: GoProgram::build("steady").await?, arguments })
     }
 
-    /// Starts the writes to these members, and returns when the window opens.
-    pub(crate) async fn start(
+    /// Writes to these members, and returns when the window is over and each write has ended.
+    pub(crate) async fn run(
         &self,
         urls: &[String],
         window: Duration,
         more_flags: &[String],
-    ) -> Result<Running> {
-        let mut process = Command::new(self.program.path())
+    ) -> Result<Outcome> {
+        let process = Command::new(self.program.path())
             .arg("-json")
             .arg(format!("-urls={}", urls.join(",")))
             .arg(format!("-rate={}", self.arguments.rate))
@@ -71,30 +70,9 @@ impl<'a> Steady<'a> {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let mut output = BufReader::new(process.stdout.take().context("its output is a pipe")?);
-        let mut line = String::new();
-        output.read_line(&mut line).await?;
-        ensure!(line == "open\n", "the client has ended before its window");
-        Ok(Running { opened: Instant::now(), process, output })
-    }
-}
-
-/// The program during its window. Dropping it ends both of its clients.
-pub(crate) struct Running {
-    /// The moment at which the window opened.
-    pub(crate) opened: Instant,
-    process: Child,
-    output: BufReader<ChildStdout>,
-}
-
-impl Running {
-    /// Waits until the window is over and each write has ended.
-    pub(crate) async fn finish(mut self) -> Result<Outcome> {
-        let mut text = String::new();
-        self.output.read_to_string(&mut text).await?;
-        let status = self.process.wait().await?;
-        ensure!(status.success(), "the client has failed ({status})");
-        serde_json::from_str(&text).context("reading the client's report")
+        let output = process.wait_with_output().await?;
+        ensure!(output.status.success(), "the client has failed ({})", output.status);
+        serde_json::from_slice(&output.stdout).context("reading the client's report")
     }
 }
 
@@ -103,31 +81,27 @@ impl Running {
 pub(crate) struct Outcome {
     /// The small writes.
     pub(crate) small: Writes,
-    /// The steady writes of pods.
-    pub(crate) pods: Writes,
     /// The work of the greedy client.
     pub(crate) greedy: Gain,
 }
 
-/// All writes of one kind in the window.
+/// All writes in the window.
 #[derive(Deserialize)]
 pub(crate) struct Writes {
     /// The writes, in the order in which they were due.
-    pub(crate) each: Vec<Write>,
+    each: Vec<Write>,
     error: String,
 }
 
 /// One write.
 #[derive(Clone, Copy, Deserialize)]
-pub(crate) struct Write {
-    /// From the opening of the window until the write was due.
-    pub(crate) due_micros: u64,
-    /// From then until the client sent it.
-    pub(crate) delay_micros: u64,
+struct Write {
+    /// From the moment at which the write was due until the client sent it.
+    delay_micros: u64,
     /// From the same moment until its response or its failure.
-    pub(crate) wait_micros: u64,
+    wait_micros: u64,
     /// Whether it ended with an error.
-    pub(crate) failed: bool,
+    failed: bool,
 }
 
 /// The work of the greedy client in the window.
@@ -165,7 +139,7 @@ impl Writes {
 }
 
 /// The quantiles of one time of each write.
-pub(crate) fn quantiles(writes: &[Write], micros: fn(&Write) -> u64) -> Result<Quantiles> {
+fn quantiles(writes: &[Write], micros: fn(&Write) -> u64) -> Result<Quantiles> {
     let mut values = histogram()?;
     for write in writes {
         values.saturating_record(micros(write));

@@ -97,20 +97,6 @@ impl FromStr for Target {
     }
 }
 
-/// Changes the plan of a member before its start. It is called in the order of the members.
-pub(crate) type Fit<'a> = dyn FnMut(&mut Plan, Seat<'_>) -> Result<()> + 'a;
-
-/// The directory and the addresses of a planned member.
-#[derive(Clone, Copy)]
-pub(crate) struct Seat<'a> {
-    /// Its data directory, in the folder of the cluster.
-    pub(crate) data_dir: &'a Path,
-    /// The address at which the calls of other members arrive.
-    pub(crate) peer: SocketAddr,
-    /// A free address that no member of the cluster uses.
-    pub(crate) spare: SocketAddr,
-}
-
 /// Running processes of one target.
 pub(crate) struct Cluster {
     program: PathBuf,
@@ -131,14 +117,13 @@ impl Cluster {
         apart: Duration,
         folder: &Path,
         flags: &[String],
-        fit: &mut Fit<'_>,
     ) -> Result<Self> {
         // Flushes earlier writes of other programs, so that they do not reach the device during the measurement.
         rustix::fs::sync();
         let folder = tempfile::Builder::new().prefix("kvbench-").tempdir_in(folder)?;
         let (members, distance) = match target.kind {
             Kind::Store | Kind::EncryptedStore | Kind::GuardedStore => {
-                store_members(target, count, apart, folder.path(), flags, fit)?
+                store_members(target, count, apart, folder.path(), flags)?
             }
             Kind::Floor { value_bytes } => {
                 (vec![floor_member(target, value_bytes, folder.path())?], None)
@@ -186,19 +171,9 @@ impl Cluster {
         Usage::of_all(&self.members.iter().map(Member::pid).collect::<Vec<_>>())
     }
 
-    /// A member.
-    pub(crate) fn member(&self, number: usize) -> &Member {
-        &self.members[number]
-    }
-
     /// The process of a member.
     pub(crate) fn pid(&self, number: usize) -> u32 {
         self.members[number].pid()
-    }
-
-    /// What each process has consumed so far, in the order of the members.
-    pub(crate) fn usage_of_each(&self) -> Result<Vec<Usage>> {
-        self.members.iter().map(|member| Usage::of(member.pid())).collect()
     }
 
     /// Waits until every member has applied all writes that were acknowledged before.
@@ -315,12 +290,10 @@ fn store_members(
     apart: Duration,
     folder: &Path,
     flags: &[String],
-    fit: &mut Fit<'_>,
 ) -> Result<(Vec<Member>, Option<Distance>)> {
-    let addresses = free_addresses(count * 4)?;
+    let addresses = free_addresses(count * 3)?;
     let (clients, others) = addresses.split_at(count);
-    let (peers, others) = others.split_at(count);
-    let (relays, spares) = others.split_at(count);
+    let (peers, relays) = others.split_at(count);
     let distance = (!apart.is_zero()).then(|| Distance::put(relays, peers, apart)).transpose()?;
     let reached_at = if distance.is_some() { relays } else { peers };
     let is_encrypted = target.kind == Kind::EncryptedStore;
@@ -338,11 +311,9 @@ fn store_members(
             "--log-level=warn".to_owned(),
         ]);
         plan.arguments.extend_from_slice(flags);
-        let data_dir = &folder.join(name);
-        fit(&mut plan, Seat { data_dir, peer: peers[number], spare: spares[number] })?;
-        anyhow::Ok(plan)
+        plan
     };
-    Ok((start_cluster((0..count).map(plan).collect::<Result<_>>()?)?, distance))
+    Ok((start_cluster((0..count).map(plan).collect())?, distance))
 }
 
 fn floor_member(target: &Target, value_bytes: usize, folder: &Path) -> Result<Member> {
@@ -388,10 +359,7 @@ mod tests {
     async fn a_server_that_ends_at_once_is_an_error_with_its_last_words() {
         let target: Target = "false=/bin/false".parse().unwrap();
         let Err(error) =
-            Cluster::start(&target, 1, Duration::ZERO, &std::env::temp_dir(), &[], &mut |_, _| {
-                Ok(())
-            })
-            .await
+            Cluster::start(&target, 1, Duration::ZERO, &std::env::temp_dir(), &[]).await
         else {
             panic!("a program that only fails was taken for a server");
         };

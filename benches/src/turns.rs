@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::Common;
 use crate::report::{Measurement, Report, say};
-use crate::target::{Cluster, Fit, Target};
+use crate::target::{Cluster, Target};
 
 impl Common {
     /// Measures every target in every round, prints a line after each, and writes the report.
@@ -57,31 +57,17 @@ impl Common {
         Ok(())
     }
 
-    /// Starts a new cluster of a target, and notes the target in the report. These flags come after
-    /// those of the command line.
+    /// Starts a new cluster of a target, and notes the target in the report.
     pub(crate) async fn start<Row: Serialize>(
         &self,
         report: &mut Report<Row>,
         target: &Target,
-        more_flags: &[&str],
-    ) -> Result<Cluster> {
-        self.start_fitted(report, target, more_flags, &mut |_, _| Ok(())).await
-    }
-
-    /// The same, and `fit` may change the plan of each member.
-    pub(crate) async fn start_fitted<Row: Serialize>(
-        &self,
-        report: &mut Report<Row>,
-        target: &Target,
-        more_flags: &[&str],
-        fit: &mut Fit<'_>,
     ) -> Result<Cluster> {
         let namesakes = self.targets.iter().filter(|it| it.name == target.name);
         ensure!(namesakes.count() <= 1, "two targets are called {}", target.name);
-        let more = more_flags.iter().map(|flag| (*flag).to_owned());
-        let flags: Vec<String> = self.server_flags.iter().cloned().chain(more).collect();
         let (apart, folder) = (Duration::from_millis(self.apart), self.disk_folder()?);
-        let cluster = Cluster::start(target, self.members, apart, &folder, &flags, fit).await?;
+        let cluster =
+            Cluster::start(target, self.members, apart, &folder, &self.server_flags).await?;
         report.note_target(target, cluster.version().await?);
         Ok(cluster)
     }

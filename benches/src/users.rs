@@ -9,7 +9,7 @@ use kvd_proto::etcdserverpb::auth_client::AuthClient;
 use crate::connection::Connection;
 
 /// The user that sends the load, and its password.
-pub(crate) const USER: &str = "load";
+const USER: &str = "load";
 
 /// Roles of this user. Each allows one range; only the last one allows the keys of the load.
 const ROLES: usize = 20;

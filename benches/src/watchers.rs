@@ -43,17 +43,6 @@ pub(crate) struct Plan {
     pub(crate) connections: usize,
     /// Threads of this process.
     pub(crate) threads: usize,
-    /// Whether the watchers read at once, or later and over connections with small windows.
-    pub(crate) reading: Reading,
-}
-
-/// When watchers read their events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
-    /// At once.
-    Now,
-    /// After the run.
-    Later,
 }
 
 /// An event that a watch received.
@@ -72,33 +61,24 @@ type StreamReceipts = Vec<Vec<Receipt>>;
 pub(crate) struct Watchers {
     streams: usize,
     done: mpsc::Receiver<Result<StreamReceipts>>,
-    orders: watch::Sender<Order>,
-}
-
-/// Commands to the watchers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
-    Wait,
-    Read,
-    GiveUp,
+    /// The watchers give up when this is notified or dropped.
+    stop: watch::Sender<()>,
 }
 
 impl Watchers {
     /// Opens all watches and returns when each of them is acknowledged.
     pub(crate) async fn open(plan: Plan) -> Result<Self> {
         let streams = plan.streams.len();
-        let first = if plan.reading == Reading::Now { Order::Read } else { Order::Wait };
-        let orders = watch::Sender::new(first);
+        let stop = watch::Sender::new(());
         let (ready_sender, mut ready) = mpsc::channel(streams.max(1));
         let (done_sender, mut done) = mpsc::channel(streams.max(1));
         let threads = plan.threads.clamp(1, plan.connections.max(1));
         for (number, share) in shares(plan, threads).into_iter().enumerate() {
-            let (orders, ready, done) =
-                (orders.subscribe(), ready_sender.clone(), done_sender.clone());
+            let (stop, ready, done) = (stop.subscribe(), ready_sender.clone(), done_sender.clone());
             let name = format!("watchers-{number}");
             std::thread::Builder::new()
                 .name(name)
-                .spawn(move || watchers_thread(share, &orders, &ready, &done))?;
+                .spawn(move || watchers_thread(share, &stop, &ready, &done))?;
         }
         drop((ready_sender, done_sender));
         for _ in 0..streams {
@@ -109,12 +89,11 @@ impl Watchers {
                 bail!("a watch ended before the run");
             }
         }
-        Ok(Self { streams, done, orders })
+        Ok(Self { streams, done, stop })
     }
 
     /// Waits until every watch has got the last put, and returns what each of them got.
     pub(crate) async fn finish(mut self) -> Result<Vec<Vec<Receipt>>> {
-        self.orders.send_replace(Order::Read);
         let limit = tokio::time::Instant::now() + LAST_EVENT_MAX;
         let mut all = Vec::new();
         for _ in 0..self.streams {
@@ -122,7 +101,7 @@ impl Watchers {
             let stream = match done {
                 Ok(stream) => stream,
                 Err(_too_late) => {
-                    self.orders.send_replace(Order::GiveUp);
+                    self.stop.send_replace(());
                     self.done.recv().await
                 }
             };
@@ -135,7 +114,6 @@ impl Watchers {
 /// The connections of one thread, each with its streams.
 struct Share {
     connections: Vec<(String, Vec<Vec<KeyRange>>)>,
-    reading: Reading,
 }
 
 /// Spreads the streams over the connections, and the connections over members and threads, each in
@@ -147,8 +125,7 @@ fn shares(plan: Plan, threads: usize) -> Vec<Share> {
     for (place, stream) in plan.streams.into_iter().enumerate() {
         connections[place % count].1.push(stream);
     }
-    let mut shares: Vec<Share> =
-        (0..threads).map(|_| Share { connections: Vec::new(), reading: plan.reading }).collect();
+    let mut shares: Vec<Share> = (0..threads).map(|_| Share { connections: Vec::new() }).collect();
     for (place, connection) in connections.into_iter().enumerate() {
         shares[place % threads].connections.push(connection);
     }
@@ -157,7 +134,7 @@ fn shares(plan: Plan, threads: usize) -> Vec<Share> {
 
 fn watchers_thread(
     share: Share,
-    orders: &watch::Receiver<Order>,
+    stop: &watch::Receiver<()>,
     ready: &mpsc::Sender<()>,
     done: &mpsc::Sender<Result<StreamReceipts>>,
 ) {
@@ -165,7 +142,7 @@ fn watchers_thread(
         .enable_all()
         .build()
         .context("a runtime for watchers")
-        .and_then(|runtime| runtime.block_on(watch_all(share, orders, ready, done)));
+        .and_then(|runtime| runtime.block_on(watch_all(share, stop, ready, done)));
     if let Err(error) = ended {
         // Sending fails only if the command was interrupted.
         let _sent = done.blocking_send(Err(error));
@@ -174,19 +151,16 @@ fn watchers_thread(
 
 async fn watch_all(
     share: Share,
-    orders: &watch::Receiver<Order>,
+    stop: &watch::Receiver<()>,
     ready: &mpsc::Sender<()>,
     done: &mpsc::Sender<Result<StreamReceipts>>,
 ) -> Result<()> {
     let mut streams = JoinSet::new();
     for (url, connection) in share.connections {
-        let connected = match share.reading {
-            Reading::Now => Connection::open(&url).await?,
-            Reading::Later => Connection::with_small_windows(&url).await?,
-        };
+        let connected = Connection::open(&url).await?;
         for ranges in connection {
             let client = WatchClient::new(connected.clone()).max_decoding_message_size(usize::MAX);
-            streams.spawn(one_stream(client, ranges, ready.clone(), orders.clone()));
+            streams.spawn(one_stream(client, ranges, ready.clone(), stop.clone()));
         }
     }
     while let Some(stream) = streams.join_next().await {
@@ -200,7 +174,7 @@ async fn one_stream(
     mut client: WatchClient<Connection>,
     ranges: Vec<KeyRange>,
     ready: mpsc::Sender<()>,
-    mut orders: watch::Receiver<Order>,
+    mut stop: watch::Receiver<()>,
 ) -> Result<StreamReceipts> {
     // One request at a time, because each is acknowledged before the next.
     let (requests, outgoing) = mpsc::channel(1);
@@ -215,15 +189,14 @@ async fn one_stream(
     }
     ready.send(()).await?;
     drop(ready);
-    wait_until(&mut orders, |order| order != Order::Wait).await;
     let mut log = StreamLog::new(ranges.len());
-    let mut give_up = pin!(wait_until(&mut orders, |order| order == Order::GiveUp));
+    let mut give_up = pin!(stop.changed());
     while log.open > 0 {
         tokio::select! {
             answer = answers.message() => {
                 log.take(answer?.context("the server ended a watch stream")?, Instant::now())?;
             }
-            () = &mut give_up => bail!(
+            _ = &mut give_up => bail!(
                 "{} of {} watches of a stream miss the last event; the first one has {} events",
                 log.open,
                 ranges.len(),
@@ -232,12 +205,6 @@ async fn one_stream(
         }
     }
     Ok(log.watches.into_iter().map(|watch| watch.receipts).collect())
-}
-
-/// Returns when the condition holds for the order, or when the command has ended.
-async fn wait_until(orders: &mut watch::Receiver<Order>, is_it: impl Fn(Order) -> bool) {
-    // An error means that the sender is gone because the command was interrupted.
-    let _order = orders.wait_for(|order| is_it(*order)).await;
 }
 
 fn create_request(range: &KeyRange, watch_id: i64) -> WatchRequest {
@@ -352,7 +319,6 @@ mod tests {
             urls: vec!["one".to_owned(), "other".to_owned()],
             connections: 4,
             threads: 2,
-            reading: Reading::Now,
         };
         let shares = shares(plan, 2);
         let connections: Vec<_> = shares.iter().flat_map(|share| &share.connections).collect();

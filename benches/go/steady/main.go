@@ -1,8 +1,8 @@
 // Steady sends small writes at a fixed rate with etcd's official client, alone or beside a greedy
 // client, and reports how long they wait.
 //
-// With -json, it prints "open" when the window opens, and at the end one line of JSON with every
-// write. Otherwise it prints one line for a reader.
+// With -json, it prints one line of JSON with every write.
+// Otherwise it prints one line for a reader.
 package main
 
 import (
@@ -24,7 +24,6 @@ import (
 var (
 	urls    = flag.String("urls", "", "members that get the steady writes, separated by commas")
 	rate    = flag.Float64("rate", 200, "small writes a second")
-	podRate = flag.Float64("pod-rate", 0, "writes of pods a second, beside the small writes")
 	timeout = flag.Duration("timeout", 5*time.Second, "time after which a steady write fails")
 	warmUp  = flag.Duration("warm-up", time.Second, "time under load before the window")
 	window  = flag.Duration("window", 5*time.Second, "time in which writes count")
@@ -43,7 +42,6 @@ var (
 // The result of a run.
 type report struct {
 	Small  writes `json:"small"`
-	Pods   writes `json:"pods"`
 	Greedy gain   `json:"greedy"`
 }
 
@@ -59,7 +57,7 @@ func run() error {
 	switch {
 	case *urls == "":
 		return errors.New("give -urls")
-	case *rate < 0 || *podRate < 0 || *atATime < 0 || *page < 0 || *warmUp < 0:
+	case *rate < 0 || *atATime < 0 || *page < 0 || *warmUp < 0:
 		return errors.New("rates, numbers and times cannot be negative")
 	case *window <= 0 || *connections < 1 || *listedPods < 1:
 		return errors.New("-window, -connections and -listed-pods must be greater than 0")
@@ -110,28 +108,21 @@ func connect(urls string) (*clientv3.Client, error) {
 // The greedy load goes on until the last steady write has ended.
 func measure(client *clientv3.Client, greedy neighbour) (report, error) {
 	from := time.Now().Add(*warmUp)
-	small := pace(client, smallWrite, *rate, from)
-	pods := pace(client, podWrite, *podRate, from)
+	small := pace(client, *rate, from)
 	time.Sleep(time.Until(from))
-	if *asJSON {
-		fmt.Println("open")
-	}
 	before, err := greedy.tally()
 	if err != nil {
 		return report{}, err
 	}
 	time.Sleep(time.Until(from.Add(*window)))
 	after, err := greedy.tally()
-	return report{Small: <-small, Pods: <-pods, Greedy: after.since(before)}, err
+	return report{Small: <-small, Greedy: after.since(before)}, err
 }
 
 func (r report) String() string {
 	var parts []string
 	if *rate > 0 {
 		parts = append(parts, "small writes: "+r.Small.String())
-	}
-	if *podRate > 0 {
-		parts = append(parts, "pods: "+r.Pods.String())
 	}
 	if *load != "none" {
 		text := fmt.Sprintf("greedy: %.1f %s/s, %d failed", r.Greedy.PerSecond, *load, r.Greedy.Failed)

@@ -15,36 +15,29 @@ import (
 // Keys that a steady load writes in rotation.
 const steadyKeys = 2000
 
-// A kind of steady write.
-type kind struct {
-	prefix string
-	bytes  int
-}
-
-var (
-	smallWrite = kind{"/registry/leases/kube-node-lease/node-", 256}
-	podWrite   = kind{"/registry/pods/steady/pod-", podBytes}
+// The keys and the size of the steady writes.
+const (
+	steadyPrefix = "/registry/leases/kube-node-lease/node-"
+	steadyBytes  = 256
 )
 
 // One write in the window.
 type write struct {
-	// From the opening of the window until the write was due.
-	DueMicros int64 `json:"due_micros"`
-	// From then until it was sent: the delay of this process.
+	// From the moment at which the write was due until it was sent: the delay of this process.
 	DelayMicros int64 `json:"delay_micros"`
 	// From the same moment until its response or its failure.
 	WaitMicros int64 `json:"wait_micros"`
 	Failed     bool  `json:"failed"`
 }
 
-// All writes of one kind in the window, and the text of the first error.
+// All writes in the window, and the text of the first error.
 type writes struct {
 	Each  []write `json:"each"`
 	Error string  `json:"error"`
 }
 
 // Writes during the warm-up and during the window that opens at `from`.
-func pace(client *clientv3.Client, kind kind, rate float64, from time.Time) <-chan writes {
+func pace(client *clientv3.Client, rate float64, from time.Time) <-chan writes {
 	result := make(chan writes, 1)
 	go func() {
 		all := writes{Each: make([]write, int(math.Round(rate*window.Seconds())))}
@@ -58,13 +51,12 @@ func pace(client *clientv3.Client, kind kind, rate float64, from time.Time) <-ch
 				ctx, cancel := context.WithDeadline(context.Background(), due.Add(*timeout))
 				defer cancel()
 				delay := time.Since(due)
-				key := fmt.Sprintf("%s%04d", kind.prefix, (number+early)%steadyKeys)
-				_, err := client.Put(ctx, key, value(kind.bytes))
+				key := fmt.Sprintf("%s%04d", steadyPrefix, (number+early)%steadyKeys)
+				_, err := client.Put(ctx, key, value(steadyBytes))
 				if number < 0 {
 					return
 				}
 				all.Each[number] = write{
-					DueMicros:   due.Sub(from).Microseconds(),
 					DelayMicros: delay.Microseconds(),
 					WaitMicros:  time.Since(due).Microseconds(),
 					Failed:      err != nil,

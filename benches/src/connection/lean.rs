@@ -30,9 +30,6 @@ use crate::encryption;
 /// measurement.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
-/// HTTP/2's default window (RFC 9113, 6.9.2).
-const WINDOW_INITIAL_BYTES: u32 = 65_535;
-
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Bytes that are written at once: more than one put of 256 bytes from each client on the
@@ -53,16 +50,6 @@ pub(crate) struct Lean {
 impl Lean {
     /// Connects to `http://host:port`, with windows that do not limit large answers.
     pub(crate) async fn open(url: &str) -> Result<Self> {
-        Self::with_windows(url, WINDOW_BYTES, WINDOW_BYTES * 4).await
-    }
-
-    /// Connects with HTTP/2's default windows, so the server soon notices a client that does not
-    /// read.
-    pub(crate) async fn with_small_windows(url: &str) -> Result<Self> {
-        Self::with_windows(url, WINDOW_INITIAL_BYTES, WINDOW_INITIAL_BYTES).await
-    }
-
-    async fn with_windows(url: &str, stream_bytes: u32, connection_bytes: u32) -> Result<Self> {
         let parts = url.parse::<Uri>()?.into_parts();
         let authority = parts.authority.context("a member's URL names a host and a port")?;
         let (token, authority) = match authority.as_str().split_once('@') {
@@ -73,8 +60,8 @@ impl Lean {
         let socket = open_socket(&scheme, &authority).await.with_context(|| url.to_owned())?;
         let turn = Turn(Arc::new(Mutex::new(BufWriter::with_capacity(WRITTEN_AT_ONCE, socket))));
         let (requests, mut connection) = h2::client::Builder::new()
-            .initial_window_size(stream_bytes)
-            .initial_connection_window_size(connection_bytes)
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES * 4)
             .handshake(turn.clone())
             .await
             .with_context(|| url.to_owned())?;
@@ -89,12 +76,12 @@ impl Lean {
 }
 
 /// A byte stream to a member.
-pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Connects, and encrypts the connection if the scheme says so.
-pub(crate) async fn open_socket(scheme: &Scheme, authority: &Authority) -> Result<Box<dyn Io>> {
+async fn open_socket(scheme: &Scheme, authority: &Authority) -> Result<Box<dyn Io>> {
     let socket = TcpStream::connect(authority.as_str()).await?;
     socket.set_nodelay(true)?;
     if *scheme == Scheme::HTTPS {

@@ -34,12 +34,6 @@ impl Connection {
         Ok(Self::Lean(Lean::open(url).await?))
     }
 
-    /// Connects with HTTP/2's default windows, so the server soon notices a client that does not
-    /// read.
-    pub(crate) async fn with_small_windows(url: &str) -> Result<Self> {
-        Ok(Self::Lean(Lean::with_small_windows(url).await?))
-    }
-
     /// Connects as most Rust clients do.
     pub(crate) async fn of_tonic(url: &str) -> Result<Self> {
         let is_plain = url.starts_with("http:") && !url.contains('@');

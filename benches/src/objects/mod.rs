@@ -5,6 +5,7 @@
 //! ```
 
 mod client;
+mod join;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,11 +19,11 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use self::client::Client;
+use self::join::join;
 use crate::Common;
 use crate::connection::Connection;
 use crate::encryption;
 use crate::go::GoProgram;
-use crate::join::join;
 use crate::machine::{disk_bytes, uncache};
 use crate::pace::{Pace, disturb};
 use crate::process::Usage;
@@ -151,7 +152,7 @@ pub(crate) async fn run(arguments: ObjectsArguments) -> Result<()> {
         bench.record_pods().await?;
     }
     let turn = async |report: &mut Report<Round>, target: &Target, round: usize| {
-        bench.one_turn(common.start(report, target, &[]).await?, target, round).await
+        bench.one_turn(common.start(report, target).await?, target, round).await
     };
     let line = |row: &Round| {
         let Filled { creates_per_second, updates_per_second, disk_bytes, .. } = row.filled;
@@ -179,8 +180,7 @@ impl Bench<'_> {
     async fn record_pods(&self) -> Result<()> {
         let common = &self.arguments.common;
         let (target, folder) = (&common.targets[0].plain(), common.disk_folder()?);
-        let cluster =
-            Cluster::start(target, 1, Duration::ZERO, &folder, &[], &mut |_, _| Ok(())).await?;
+        let cluster = Cluster::start(target, 1, Duration::ZERO, &folder, &[]).await?;
         let mut program = self.program(&cluster);
         let recorded = program.arg("-record").arg(&self.arguments.kube_apiserver).status().await?;
         ensure!(recorded.success(), "no pods were recorded");

@@ -35,18 +35,7 @@ fn the_floor_answers_reads_and_transactions() -> Result<()> {
 #[test]
 fn nothing_to_measure_is_an_error() -> Result<()> {
     let folder = memory_folder()?;
-    for line in [
-        "load",
-        "fan-out",
-        "idle-watches",
-        "slow-watcher",
-        "lease-expiry",
-        "compaction",
-        "lease-memory",
-        "greedy",
-        "sick",
-        "run --no-floor",
-    ] {
+    for line in ["load", "fan-out", "lease-expiry", "greedy", "run --no-floor"] {
         assert!(!kvbench(folder.path(), line, &[])?.status.success(), "{line}");
     }
     Ok(())

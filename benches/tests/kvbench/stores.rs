@@ -61,35 +61,6 @@ fn every_watcher_gets_every_event_on_streams_of_its_own_or_shared() -> Result<()
     Ok(())
 }
 
-#[test]
-fn a_store_is_measured_with_and_without_idle_watches() -> Result<()> {
-    let target = target()?;
-    let line = "idle-watches --members=1 --rounds=1 --watches=150 --streams=1,150 --clients=2";
-    with_enough_samples(|times| {
-        for row in rows(&report(line, &[target.clone(), seconds(0.2, times)])?, 2) {
-            ensure!(row["ratio"].as_f64() > Some(0.0), "{row}");
-            ensure!(row["with_watches"]["latency"]["count"].as_u64() > Some(0), "{row}");
-            assert_eq!(row["with_watches"]["errors"], 0, "{row}");
-        }
-        Ok(())
-    })
-}
-
-#[test]
-fn a_watcher_that_did_not_read_still_gets_everything() -> Result<()> {
-    let target = target()?;
-    // More bytes than a connection's windows hold.
-    let line = "slow-watcher --members=1 --rounds=1 --watchers=3 --rate=400 --value-bytes=2000";
-    with_enough_samples(|times| {
-        let row = &report(line, &[target.clone(), seconds(0.5, times)])?["rows"][0];
-        for window in ["before", "with_slow", "after"] {
-            ensure!(row[window]["from_sent"]["count"].as_u64() >= Some(300), "{row}");
-        }
-        assert!(row["p99_ratio"].as_f64() > Some(0.0), "{row}");
-        Ok(())
-    })
-}
-
 fn leases_end(more: &str) -> Result<()> {
     let target = target()?;
     with_enough_samples(|times| {
@@ -122,15 +93,6 @@ fn leases_that_are_granted_too_slowly_are_an_error() -> Result<()> {
     let output = kvbench(memory_folder()?.path(), line, &[target()?])?;
     let message = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && message.contains("give --ttl"), "{message}");
-    Ok(())
-}
-
-#[test]
-fn the_memory_of_each_member_is_taken() -> Result<()> {
-    let row = &report("lease-memory --leases=400", &[target()?])?["rows"][0];
-    let members = row["resident_after_bytes"].as_array().expect("a list of members");
-    assert_eq!(members.len(), 3);
-    assert!(members.iter().all(|bytes| bytes.as_u64() > Some(1_000_000)), "{row}");
     Ok(())
 }
 

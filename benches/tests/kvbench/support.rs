@@ -10,15 +10,12 @@ use kvd_kit::{programs, running, wait};
 use serde_json::Value;
 
 /// Errors of kvbench that only mean that the machine is busy.
-const TOO_BUSY: [&str; 6] = [
+const TOO_BUSY: [&str; 3] = [
     // If granting takes too long, the last leases are shorter than a server allows, or the quiet window is over.
     "seconds, granted",
     "give --ttl",
-    // A member did not run for an election timeout, or for a whole window.
-    "the leader has changed",
+    // A member did not run for an election timeout.
     "no member leads",
-    "no sync of the member",
-    "there is no write before",
 ];
 
 /// The argument that names the program's server.

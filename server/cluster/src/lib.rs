@@ -1,7 +1,7 @@
 //! Clusters of local processes: members of kvd, of a real etcd, or of any program that takes etcd's flags.
 //!
 //! A [`Plan`] says how a member is started, and a running [`Member`] can be paused, killed, stopped and started again.
-//! [`start_cluster`] starts all members of a new cluster. Tests and benchmarks make a member sick with a [`disk`] or a
+//! [`start_cluster`] starts all members of a new cluster. Tests make a member sick with a [`disk`] or a
 //! [`forwarder`].
 //!
 //! Promises that a dropped member leaves no process behind, that members of kvd end even if this process is killed, and
