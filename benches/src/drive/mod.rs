@@ -14,7 +14,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::connection::Connection;
-use crate::go::GoProgram;
 use crate::machine::Device;
 use crate::process::Usage;
 use crate::target::Cluster;
@@ -62,8 +61,6 @@ pub(crate) enum ClientKind {
     Go,
     /// tonic with its defaults, as in most Rust clients.
     Tonic,
-    /// The crate etcd-client, only for puts. Building it needs protoc.
-    EtcdClient,
 }
 
 impl Load {
@@ -126,16 +123,8 @@ struct Share {
 /// Puts the load on the cluster and measures it.
 pub(crate) async fn drive(cluster: &Cluster, load: Load) -> Result<Measured> {
     let urls = Arc::new(chosen_urls(cluster, load.workload).await?);
-    match load.client {
-        ClientKind::Go => {
-            return program::drive(GoProgram::build("load").await?.path(), cluster, &urls, load)
-                .await;
-        }
-        ClientKind::EtcdClient => {
-            return program::drive(&program::build_etcd_client().await?, cluster, &urls, load)
-                .await;
-        }
-        ClientKind::Lean | ClientKind::Tonic => {}
+    if load.client == ClientKind::Go {
+        return program::drive(cluster, &urls, load).await;
     }
     let (window_sender, window) = watch::channel(None);
     let threads = load.threads.clamp(1, load.clients.max(1));

@@ -1,6 +1,5 @@
-//! The load of a client in a program of its own: `benches/go/load` or `benches/etcd-client`.
+//! The load of etcd's official client for Go: runs `benches/go/load`.
 
-use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,32 +7,17 @@ use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
-use super::{ClientKind, Load, Measured, Window, consumption};
+use super::{Load, Measured, Window, consumption};
 use crate::encryption;
+use crate::go::GoProgram;
 use crate::target::Cluster;
 
-/// Builds the program with the crate etcd-client, and returns its path.
-pub(super) async fn build_etcd_client() -> Result<PathBuf> {
-    let benches = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let target = benches.join("../target/etcd-client");
-    let mut build = Command::new("cargo");
-    build.args(["build", "--quiet", "--release", "--locked", "--target-dir"]).arg(&target);
-    let built = build.current_dir(benches.join("etcd-client")).kill_on_drop(true).status().await;
-    ensure!(built.context("running cargo")?.success(), "benches/etcd-client does not build");
-    Ok(target.join("release/kvd-etcd-client-load"))
-}
-
 /// Puts the load on these members and measures it.
-pub(crate) async fn drive(
-    program: &Path,
-    cluster: &Cluster,
-    urls: &[String],
-    load: Load,
-) -> Result<Measured> {
+pub(crate) async fn drive(cluster: &Cluster, urls: &[String], load: Load) -> Result<Measured> {
     ensure!(urls.iter().all(|url| !url.contains('@')), "this client does not log in");
-    let mut command = Command::new(program);
+    let program = GoProgram::build("load").await?;
+    let mut command = Command::new(program.path());
     if urls.iter().any(|url| url.starts_with("https:")) {
-        ensure!(load.client == ClientKind::Go, "this client has no certificates");
         command.args(encryption::go_flags(cluster.folder()));
     }
     let mut running = command
