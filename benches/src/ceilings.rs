@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::Common;
 use crate::drive::{ClientKind, Load, WARM_UP, drive};
 use crate::process::{ThreadUsage, threads_of};
-use crate::report::{Measurement, Report};
+use crate::report::{Measurement, Report, target_and_round};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
 use crate::watchers::{KeyRange, Plan, Watchers};
@@ -76,13 +76,7 @@ impl Measurement for Round {
         format!("{workload}, {bytes} B, {watchers} watchers")
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Measures and writes the report.

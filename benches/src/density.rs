@@ -30,7 +30,7 @@ use crate::drive::{ClientKind, Load, drive, histogram};
 use crate::machine::disk_bytes;
 use crate::process::{self, Usage};
 use crate::quantiles::Quantiles;
-use crate::report::{Measurement, Report};
+use crate::report::{Measurement, Report, target_and_round};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target, status};
 use crate::workload::{Workload, value_pool};
@@ -136,13 +136,7 @@ impl Measurement for Round {
         format!("{} clusters", self.clusters)
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Measures and writes the report.

@@ -15,7 +15,7 @@ use crate::drive::{Measured, WARM_UP, Window, consumption};
 use crate::pace::{Pace, Writer, Written, check_value_bytes, spans, write_last};
 use crate::process::Usage;
 use crate::quantiles::Quantiles;
-use crate::report::{Measurement, Report, say};
+use crate::report::{Measurement, Report, say, target_and_round};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
 use crate::watchers::{KeyRange, Plan, Receipt, Watchers};
@@ -102,13 +102,7 @@ impl Measurement for Round {
         format!("{} watchers on {} streams", self.watchers, self.streams)
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Lag of events.

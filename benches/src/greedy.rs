@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::Common;
-use crate::report::{Measurement, Report};
+use crate::report::{Measurement, Report, target_and_round};
 use crate::steady::{Gain, Steady, SteadyArguments, Waits, seconds};
 use crate::table::{Column, table};
 use crate::target::{Target, status};
@@ -122,13 +122,7 @@ impl Measurement for Round {
         self.load.name().to_owned()
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Measures and writes the report.

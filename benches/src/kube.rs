@@ -33,7 +33,7 @@ use crate::Common;
 use crate::connection::Connection;
 use crate::drive::histogram;
 use crate::quantiles::Quantiles;
-use crate::report::{Measurement, Report, say};
+use crate::report::{Measurement, Report, say, target_and_round};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
 use crate::workload::{guarded_request, read_revision, update_request, value_pool};
@@ -116,13 +116,7 @@ impl Measurement for Round {
         format!("p99 below {} ms", self.limit_millis)
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Measures and writes the report.

@@ -15,7 +15,7 @@ use crate::leases::{Deletions, Grants, all_gone, count, grant_all};
 use crate::pace::{Pace, Writer, check_value_bytes};
 use crate::process::Usage;
 use crate::quantiles::Quantiles;
-use crate::report::{Measurement, Report};
+use crate::report::{Measurement, Report, target_and_round};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
 
@@ -91,13 +91,7 @@ impl Measurement for Round {
         format!("{} leases {keys}, {} puts/s", self.leases, self.puts_per_second)
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Measures and writes the report.

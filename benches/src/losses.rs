@@ -15,7 +15,7 @@ use crate::bulk::fill;
 use crate::connection::Connection;
 use crate::drive::{ClientKind, Load, drive};
 use crate::pace::{LAST, SEQUENCE_BYTES, value};
-use crate::report::{Measurement, Report, median, ratios};
+use crate::report::{Measurement, Report, median, ratios, target_and_round};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
 use crate::watchers::{KeyRange, Plan, Watchers};
@@ -79,13 +79,7 @@ impl Measurement for Round {
         self.case.clone()
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Measures and writes the report.

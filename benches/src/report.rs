@@ -120,18 +120,26 @@ pub(crate) trait Measurement {
     fn round(&self) -> usize;
 }
 
+/// Implements the accessors of [`Measurement`] for a row with the fields `target` and `round`.
+macro_rules! target_and_round {
+    () => {
+        fn target(&self) -> &str {
+            &self.target
+        }
+
+        fn round(&self) -> usize {
+            self.round
+        }
+    };
+}
+pub(crate) use target_and_round;
+
 impl Measurement for Round {
     fn case(&self) -> String {
         format!("{} {} {}", self.workload, self.clients, self.connections)
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// One window of one target.

@@ -16,7 +16,7 @@ use crate::bulk::fill;
 use crate::connection::Connection;
 use crate::pace::{Disturbed, Pace, check_value_bytes, disturb};
 use crate::quantiles::Quantiles;
-use crate::report::{Measurement, Report};
+use crate::report::{Measurement, Report, target_and_round};
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target};
 
@@ -70,13 +70,7 @@ impl Measurement for Round {
         format!("{keys} keys of {bytes} B, {rate} puts/s")
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// Measures and writes the report.

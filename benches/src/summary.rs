@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use serde_json::Value;
 
-use crate::report::{Measurement, median, ratios, say};
+use crate::report::{Measurement, median, ratios, say, target_and_round};
 
 /// The marks around the generated table.
 const MARKS: (&str, &str) = ("<!-- kvbench summary -->\n", "<!-- end of summary -->\n");
@@ -172,13 +172,7 @@ impl Measurement for Figure {
         String::new()
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 pub(crate) fn summarize(arguments: &SummaryArguments) -> Result<()> {

@@ -28,7 +28,7 @@ use crate::machine::{disk_bytes, uncache};
 use crate::pace::{Pace, disturb};
 use crate::process::Usage;
 use crate::quantiles::Quantiles;
-use crate::report::{Measurement, Report};
+use crate::report::{Measurement, Report, target_and_round};
 use crate::steady::seconds;
 use crate::table::{Column, table};
 use crate::target::{Cluster, Target, status};
@@ -124,13 +124,7 @@ impl Measurement for Round {
         self.case.clone()
     }
 
-    fn target(&self) -> &str {
-        &self.target
-    }
-
-    fn round(&self) -> usize {
-        self.round
-    }
+    target_and_round!();
 }
 
 /// All rounds use the same program and the same pods.
