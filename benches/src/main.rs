@@ -8,7 +8,6 @@ mod bulk;
 mod ceilings;
 mod connection;
 mod density;
-mod distance;
 mod drive;
 mod encryption;
 mod fan_out;

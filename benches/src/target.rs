@@ -10,6 +10,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use kvd_cluster::forwarder::Forwarder;
 use kvd_cluster::{Member, Plan, free_addresses, start_cluster};
 use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -17,7 +18,6 @@ use kvd_proto::etcdserverpb::{RangeRequest, StatusRequest, StatusResponse};
 use tempfile::TempDir;
 
 use crate::connection::Connection;
-use crate::distance::Distance;
 use crate::encryption;
 use crate::process::Usage;
 use crate::users;
@@ -105,7 +105,7 @@ pub(crate) struct Cluster {
     /// The user's token, if authentication is on.
     token: Option<String>,
     folder: TempDir,
-    _distance: Option<Distance>,
+    _forwarders: Vec<Forwarder>,
 }
 
 impl Cluster {
@@ -121,16 +121,16 @@ impl Cluster {
         // Flushes earlier writes of other programs, so that they do not reach the device during the measurement.
         rustix::fs::sync();
         let folder = tempfile::Builder::new().prefix("kvbench-").tempdir_in(folder)?;
-        let (members, distance) = match target.kind {
+        let (members, forwarders) = match target.kind {
             Kind::Store | Kind::EncryptedStore | Kind::GuardedStore => {
                 store_members(target, count, apart, folder.path(), flags)?
             }
             Kind::Floor { value_bytes } => {
-                (vec![floor_member(target, value_bytes, folder.path())?], None)
+                (vec![floor_member(target, value_bytes, folder.path())?], Vec::new())
             }
         };
         let program = target.program.clone();
-        let mut cluster = Self { program, members, token: None, folder, _distance: distance };
+        let mut cluster = Self { program, members, token: None, folder, _forwarders: forwarders };
         cluster.ready().await.with_context(|| format!("target {}", target.name))?;
         if target.kind == Kind::GuardedStore {
             cluster.token = Some(users::guard(&cluster.url(0)).await?);
@@ -290,12 +290,17 @@ fn store_members(
     apart: Duration,
     folder: &Path,
     flags: &[String],
-) -> Result<(Vec<Member>, Option<Distance>)> {
+) -> Result<(Vec<Member>, Vec<Forwarder>)> {
     let addresses = free_addresses(count * 3)?;
     let (clients, others) = addresses.split_at(count);
     let (peers, relays) = others.split_at(count);
-    let distance = (!apart.is_zero()).then(|| Distance::put(relays, peers, apart)).transpose()?;
-    let reached_at = if distance.is_some() { relays } else { peers };
+    let mut forwarders = Vec::new();
+    if !apart.is_zero() {
+        for (relay, peer) in relays.iter().zip(peers) {
+            forwarders.push(Forwarder::with_latency(*relay, *peer, apart)?);
+        }
+    }
+    let reached_at = if apart.is_zero() { peers } else { relays };
     let is_encrypted = target.kind == Kind::EncryptedStore;
     let certificates = if is_encrypted { encryption::flags(folder)? } else { Vec::new() };
     let scheme = if is_encrypted { "https" } else { "http" };
@@ -313,7 +318,7 @@ fn store_members(
         plan.arguments.extend_from_slice(flags);
         plan
     };
-    Ok((start_cluster((0..count).map(plan).collect())?, distance))
+    Ok((start_cluster((0..count).map(plan).collect())?, forwarders))
 }
 
 fn floor_member(target: &Target, value_bytes: usize, folder: &Path) -> Result<Member> {

@@ -5,16 +5,17 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kvd_client::Client;
 use kvd_client::concurrency::{Mutex, Session};
+use kvd_kit::cluster::Forwarder;
 use tokio::time::Instant;
 
-use super::proxy::Proxy;
 use super::{until_keys, with_client};
 use crate::support::{keys, patient, until_held};
 
 /// A proxy to the client's server, and a client that uses it.
-async fn through_proxy(client: &Client) -> Result<(Proxy, Client)> {
-    let proxy = Proxy::start(client.endpoints().next().context("there is one")?).await?;
-    let client = Client::connect(patient([proxy.address.to_string()])).await?;
+async fn through_proxy(client: &Client) -> Result<(Forwarder, Client)> {
+    let server = client.endpoints().next().context("there is one")?;
+    let proxy = Forwarder::start("127.0.0.1:0".parse()?, server.parse()?)?;
+    let client = Client::connect(patient([proxy.address().to_string()])).await?;
     Ok((proxy, client))
 }
 
@@ -62,7 +63,7 @@ async fn who_is_cut_off_knows_it_before_the_others() -> Result<()> {
         let held = Mutex::new("lock").lock(&session).await?;
         // Renewed at least once.
         until_held(&session, session.held_until()).await?;
-        proxy.kill();
+        proxy.swallow();
         let gone = async {
             until_keys(direct, "lock/", 0).await?;
             anyhow::Ok(Instant::now())

@@ -3,7 +3,6 @@
 mod cut_off;
 mod locks;
 mod others;
-mod proxy;
 mod shared;
 
 #[allow(dead_code, reason = "a test runs what its main runs")]

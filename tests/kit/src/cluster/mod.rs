@@ -14,6 +14,7 @@ use kvd_cluster::{Plan, start_cluster};
 use tempfile::TempDir;
 
 pub use kvd_cluster::Member;
+pub use kvd_cluster::forwarder::Forwarder;
 
 use self::log::is_alarming;
 pub use self::place::{Place, loopback_address, loopback_network};
