@@ -14,6 +14,7 @@ mod certificate;
 mod chain;
 mod connect;
 mod crypto;
+mod delegate;
 mod der;
 mod files;
 mod greeting;
