@@ -11,6 +11,8 @@
 //! a call waits, the client checks that the endpoint is alive, and goes on waiting if it is. A request is never in
 //! flight to two members: an attempt is abandoned before the next one begins.
 
+use std::any::Any;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +40,15 @@ const LOGINS_MAX: u32 = 3;
 /// Pause before a request is retried in another session, so that a server without the session is not flooded.
 const SESSION_PAUSE: Duration = Duration::from_millis(25);
 
+/// The response of any RPC. Its type is erased, so that the retry loop is compiled once and not for each RPC.
+type AnyResponse = Box<dyn Any + Send + Sync>;
+
+/// An attempt in flight.
+type Pending<'a> = Pin<Box<dyn Future<Output = Result<AnyResponse, Status>> + Send + 'a>>;
+
+/// Sends a call's message with the metadata of one attempt.
+type Sender<'a> = dyn Fn(Route, Request<()>) -> Pending<'a> + Sync + 'a;
+
 /// An RPC of the API.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
@@ -55,8 +66,8 @@ enum Effect {
 }
 
 /// How an attempt ended.
-enum End<A> {
-    Answered(Result<Response<A>, Status>),
+enum End {
+    Answered(Result<AnyResponse, Status>),
     /// The endpoint did not answer, not even the check that it is alive.
     Silent,
     /// The endpoint is alive, but took too long.
@@ -78,9 +89,13 @@ impl Call {
     pub(crate) const fn writes(name: &'static str) -> Self {
         Self { name, effect: Effect::Writes }
     }
+
+    fn span(self) -> tracing::Span {
+        tracing::debug_span!("call", name = self.name)
+    }
 }
 
-impl<A> End<A> {
+impl End {
     fn status(&self) -> Option<&Status> {
         match self {
             Self::Answered(Err(status)) => Some(status),
@@ -137,8 +152,9 @@ impl Client {
     pub(crate) async fn call<Q, A, S, F>(&self, call: Call, request: Q, send: S) -> Result<A, Error>
     where
         Q: Clone + Message,
-        S: Fn(Route, Request<Q>) -> F,
-        F: Future<Output = Result<Response<A>, Status>>,
+        A: Send + Sync + 'static,
+        S: Fn(Route, Request<Q>) -> F + Sync,
+        F: Future<Output = Result<Response<A>, Status>> + Send,
     {
         Ok(self.call_at(call, request, send).await?.0)
     }
@@ -152,25 +168,31 @@ impl Client {
     ) -> Result<(A, Arc<Endpoint>), Error>
     where
         Q: Clone + Message,
-        S: Fn(Route, Request<Q>) -> F,
-        F: Future<Output = Result<Response<A>, Status>>,
+        A: Send + Sync + 'static,
+        S: Fn(Route, Request<Q>) -> F + Sync,
+        F: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        let span = tracing::debug_span!("call", name = call.name);
-        self.attempts(call.effect, request, send).instrument(span).await
+        let (message, send) = (&request, &send);
+        let erased: &Sender<'_> = &move |route, attempt| {
+            Box::pin(async move {
+                let (metadata, extensions, ()) = attempt.into_parts();
+                let attempt = Request::from_parts(metadata, extensions, Q::clone(message));
+                let answer: AnyResponse = Box::new(send(route, attempt).await?.into_inner());
+                Ok::<_, Status>(answer)
+            })
+        };
+        let attempts = self.attempts(call.effect, request.encoded_len(), erased);
+        let (answer, endpoint) = attempts.instrument(call.span()).await?;
+        Ok((*answer.downcast::<A>().expect("`send` has returned this type"), endpoint))
     }
 
-    async fn attempts<Q, A, S, F>(
+    async fn attempts(
         &self,
         effect: Effect,
-        request: Q,
-        send: S,
-    ) -> Result<(A, Arc<Endpoint>), Error>
-    where
-        Q: Clone + Message,
-        S: Fn(Route, Request<Q>) -> F,
-        F: Future<Output = Result<Response<A>, Status>>,
-    {
-        let (bytes, bytes_max) = (request.encoded_len(), self.options().request_bytes_max);
+        bytes: usize,
+        send: &Sender<'_>,
+    ) -> Result<(AnyResponse, Arc<Endpoint>), Error> {
+        let bytes_max = self.options().request_bytes_max;
         if bytes > bytes_max {
             let text = format!("trying to send message larger than max ({bytes} vs. {bytes_max})");
             return Err(Error::Refused { code: Code::ResourceExhausted, text });
@@ -194,7 +216,7 @@ impl Client {
                 }
                 continue;
             }
-            let mut attempt = Request::new(request.clone());
+            let mut attempt = Request::new(());
             attempt.set_timeout(story.deadline.saturating_duration_since(Instant::now()));
             if let Some(ticket) = &story.ticket {
                 ticket.mark(&mut attempt);
@@ -216,7 +238,7 @@ impl Client {
                 endpoint.answered();
                 tracing::debug!(endpoint = endpoint.name, "an attempt succeeded");
                 drop(under_way);
-                return Ok((answer.into_inner(), endpoint));
+                return Ok((answer, endpoint));
             }
             let was_sent = !under_way.was_never_sent();
             drop(under_way);
@@ -279,15 +301,13 @@ impl Client {
 
     /// Waits for a response, and checks meanwhile that the endpoint is alive. A member that ends refuses the check, but
     /// still answers this call, or breaks its connection. So only a request that may be repeated leaves it then.
-    async fn watched<A>(
+    async fn watched(
         &self,
         endpoint: &Endpoint,
-        answer: impl Future<Output = Result<Response<A>, Status>>,
+        mut answer: Pending<'_>,
         until: Instant,
         may_repeat: bool,
-    ) -> End<A> {
-        // Boxed, because otherwise every future that awaits a call would be some kilobytes larger.
-        let mut answer = Box::pin(answer);
+    ) -> End {
         // Without another endpoint, giving up earlier would gain nothing.
         if self.balance().is_alone() {
             let answered = timeout_at(until, answer).await;
@@ -317,12 +337,12 @@ impl Client {
     }
 
     /// Records how the endpoint did, and returns when the request may be retried.
-    async fn settle<A>(
+    async fn settle(
         &self,
         story: &mut Story,
         effect: Effect,
         endpoint: &Arc<Endpoint>,
-        end: &End<A>,
+        end: &End,
         was_sent: bool,
     ) -> Result<(), Error> {
         // The server has executed the request, so this is no refusal.
