@@ -9,6 +9,7 @@
 //! These steps make every check that one member decides alone: whether its state may be served, what a learner serves,
 //! and whether the store may grow. The state machine decides what all members must decide alike.
 
+mod any_query;
 mod backup;
 mod backup_queue;
 mod compression;

@@ -26,6 +26,7 @@ use kvd_telemetry::ledger::Step;
 use kvd_telemetry::metrics::ReadMeters;
 use tokio::time::{Instant, timeout};
 
+use super::any_query::AnyQuery;
 use super::door::permit;
 use crate::Caller;
 use crate::availability::Availability;
@@ -161,15 +162,16 @@ impl Reader {
         Ok(AdmittedRead { reader: self, caller, consistency })
     }
 
-    /// Both steps, for a query with a small answer.
+    /// Both steps, for a rare query with a small answer. It boxes the query and the answer.
     pub async fn read<Q: Query>(
         &self,
         caller: &Caller,
         consistency: Consistency,
         query: Q,
     ) -> Result<(Q::Answer, Revision), RequestError> {
+        let query = AnyQuery::new(query);
         let (answer, revision, _share) = self.admit(caller, consistency)?.read(query).await?;
-        Ok((answer, revision))
+        Ok((answer.of::<Q>(), revision))
     }
 
     /// Whether a member that is sick, or has no state yet, serves a client's read all the same.
