@@ -7,7 +7,7 @@
 //! The writes are an open loop: a slow store gets them all the same, and their latency includes the whole wait.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -23,6 +23,7 @@ use kvd_proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, TxnRequest,
     WatchCreateRequest, WatchRequest,
 };
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -297,7 +298,7 @@ impl ControlPlane {
         let connection = self.connections[number % API_SERVERS][kind].clone();
         let objects = Arc::clone(&self.objects);
         async move {
-            let known = lock(&objects).get(&key).copied().unwrap_or(0);
+            let known = objects.lock().get(&key).copied().unwrap_or(0);
             let mut request = if is_deleted {
                 let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
                 guarded_request(key.clone(), known, Request::RequestDeleteRange(delete))
@@ -310,7 +311,7 @@ impl ControlPlane {
             let answer = KvClient::new(connection).txn(request).await?.into_inner();
             let took = due.elapsed();
             let revision = answer.header.map_or(0, |header| header.revision);
-            let mut objects = lock(&objects);
+            let mut objects = objects.lock();
             if answer.succeeded && is_deleted {
                 objects.remove(&key);
             } else if answer.succeeded && kind != 2 {
@@ -322,10 +323,6 @@ impl ControlPlane {
             Ok((due, took))
         }
     }
-}
-
-fn lock(objects: &Mutex<HashMap<Bytes, i64>>) -> MutexGuard<'_, HashMap<Bytes, i64>> {
-    objects.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Attaches what a transaction puts to a lease.

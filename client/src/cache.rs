@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvd_proto::mvccpb::event::EventType;
 use kvd_proto::mvccpb::{Event, KeyValue};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -168,7 +169,7 @@ impl Cache {
 
 impl Copy {
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Bytes, KeyValue>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 }
 
@@ -236,7 +237,7 @@ impl Follower {
     }
 
     fn take(&self, events: Vec<Event>) {
-        let mut keys = self.copy.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.copy.0.write();
         for event in events {
             let is_delete = event.r#type == i32::from(EventType::Delete);
             let Some(kv) = event.kv else { continue };
@@ -254,7 +255,7 @@ impl Follower {
     }
 
     fn replace(&self, new: BTreeMap<Bytes, KeyValue>) -> BTreeMap<Bytes, KeyValue> {
-        let mut keys = self.copy.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.copy.0.write();
         std::mem::replace(&mut *keys, new)
     }
 }

@@ -1,9 +1,8 @@
 //! The queue to the task that serves all watches of a client, and the messages between a watch and that task.
 
-use std::sync::{Mutex, PoisonError};
-
 use kvd_proto::etcdserverpb::WatchCreateRequest;
 use kvd_proto::mvccpb::Event;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::Error;
@@ -90,7 +89,7 @@ pub(crate) struct Ready {
 impl Hub {
     /// The queue of the hub's task. Calls `start` if the task is not running.
     pub(crate) fn orders(&self, start: impl FnOnce(mpsc::Receiver<Order>)) -> mpsc::Sender<Order> {
-        let mut orders = self.orders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut orders = self.orders.lock();
         match &*orders {
             Some(known) if !known.is_closed() => known.clone(),
             _ => {

@@ -2,8 +2,8 @@
 //! address. With BIRD all healthy hosts do, and a router chooses.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use kvd_client::proto::etcdserverpb::RangeRequest;
 use kvd_kit::settings::runs;
 use kvd_kit::wait;
+use parking_lot::Mutex;
 
 use crate::measure::Measured;
 use crate::site::{LOOK, MEMBERS, Role, Site, by_bird, holders};
@@ -247,7 +248,7 @@ impl Guard {
             while !stopped.load(Ordering::Relaxed) {
                 let now = Instant::now();
                 let found = holders(&names, address)?;
-                let without = *without.lock().unwrap_or_else(PoisonError::into_inner);
+                let without = *without.lock();
                 if found.into_iter().filter(|place| Some(*place) != without).count() > 1 {
                     longest = longest.max(since.get_or_insert(now).elapsed());
                 } else {
@@ -262,7 +263,7 @@ impl Guard {
 
     /// Does not count this host.
     fn ignore(&self, place: Option<usize>) {
-        *self.ignored.lock().unwrap_or_else(PoisonError::into_inner) = place;
+        *self.ignored.lock() = place;
     }
 
     /// The longest time that several hosts held the address.

@@ -4,13 +4,14 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use kvd_kit::{programs, wait};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::network::{CLIENTS, Network};
 use crate::site::{Process, Site, shell};
@@ -96,7 +97,7 @@ struct Shared {
 
 impl Shared {
     fn acknowledged(&self) -> MutexGuard<'_, Vec<(String, Instant)>> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acknowledged.lock()
     }
 }
 

@@ -1,12 +1,11 @@
 //! The console of three members in headless Chromium. The steps are in `tests/browser/scenes`.
 
-use std::sync::Mutex;
-
 use anyhow::Result;
 use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::browser;
 use kvd_tests::fault::steady;
 use kvd_tests::pki::{CLIENT, Encrypted};
+use parking_lot::Mutex;
 
 /// One browser runs at a time, because several would take the CPU from tests that keep leases alive.
 static TURN: Mutex<()> = Mutex::new(());

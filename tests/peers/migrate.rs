@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use kvd_tests::fault::caller::Caller;
 use kvd_tests::http;
 use kvd_tests::migration::{self, Migration, kvctl, write_backlog};
 use kvd_tests::snapshot::run;
+use parking_lot::Mutex;
 
 use super::moves::{ROOT, Release, Stop};
 
@@ -40,11 +40,11 @@ struct Address {
 
 impl Address {
     fn get(&self) -> String {
-        self.endpoint.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.endpoint.lock().clone()
     }
 
     fn set(&self, endpoint: &str) {
-        endpoint.clone_into(&mut self.endpoint.lock().unwrap_or_else(PoisonError::into_inner));
+        endpoint.clone_into(&mut self.endpoint.lock());
     }
 
     fn is_over(&self) -> bool {

@@ -7,7 +7,7 @@
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -24,6 +24,7 @@ use kvd_tests::fault::load::{Habits, Load, Shape};
 use kvd_tests::fault::refusal::{Refusal, picture};
 use kvd_tests::tokens::Token;
 use kvd_tests::values::object;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -605,7 +606,7 @@ impl Traffic {
 
         // The event of this write shows that the watch has delivered all earlier ones.
         let last = caller.put("traffic/last", "")?;
-        let watched = || self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let watched = || self.watched.lock();
         wait::until("the watch has caught up", || {
             let is_complete = watched().last().is_some_and(|kv| kv.mod_revision >= last);
             Ok(is_complete || self.watcher.is_finished())
@@ -626,7 +627,7 @@ async fn collect(mut watch: Watch, watched: Arc<Mutex<Vec<KeyValue>>>) -> Result
     loop {
         match watch.next().await {
             Some(Ok(Update::Events { events, .. })) => {
-                let mut watched = watched.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut watched = watched.lock();
                 watched.extend(events.into_iter().filter_map(|event| event.kv));
             }
             Some(Ok(Update::Progress { .. })) => {}

@@ -1,7 +1,7 @@
 //! A collector of traces, and members that send their spans to it.
 
 use std::net::TcpListener;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::ensure;
@@ -18,6 +18,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
+use parking_lot::{Condvar, Mutex};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
@@ -42,7 +43,7 @@ impl TraceService for Collector {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let (told, more) = &*self.0;
-        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = told.lock();
         for of_member in request.into_inner().resource_spans {
             let attributes = of_member.resource.unwrap_or_default().attributes;
             let (service, instance) =
@@ -86,7 +87,7 @@ impl Collector {
         wanted: impl Fn(&[Told]) -> bool,
     ) -> anyhow::Result<Vec<Told>> {
         let (told, more) = &*self.0;
-        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = told.lock();
         let begun = Instant::now();
         loop {
             let found = told.iter().filter(|(_, _, span)| of_kind(span));
@@ -96,8 +97,7 @@ impl Collector {
             }
             let names: Vec<_> = told.iter().map(|(_, by, span)| (by, &span.name)).collect();
             ensure!(begun.elapsed() < TIMEOUT, "told: {names:?}");
-            let woken = more.wait_timeout(told, TIMEOUT);
-            told = woken.unwrap_or_else(PoisonError::into_inner).0;
+            more.wait_for(&mut told, TIMEOUT);
         }
     }
 }

@@ -7,7 +7,17 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("server/config", &["kvd-tls", "serde-saphyr", "serde_json", "strsim", "thiserror"]),
     (
         "server/core",
-        &["bytes", "crc32c", "rpds", "sha1", "thin-vec", "thiserror", "xxhash-rust", "zstd-safe"],
+        &[
+            "bytes",
+            "crc32c",
+            "parking_lot",
+            "rpds",
+            "sha1",
+            "thin-vec",
+            "thiserror",
+            "xxhash-rust",
+            "zstd-safe",
+        ],
     ),
     (
         "server/storage",
@@ -17,6 +27,7 @@ const ALL_DEPENDENCIES: &[(&str, &[&str])] = &[
             "crc32fast",
             "kvd-core",
             "kvd-syncshim",
+            "parking_lot",
             "rand",
             "rustix",
             "sha1",

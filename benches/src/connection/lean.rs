@@ -6,7 +6,7 @@
 //! written together once all clients have had their turn. The bytes on the wire are the same.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use anyhow::{Context as _, Result};
@@ -19,6 +19,7 @@ use http::header::AUTHORIZATION;
 use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Request, Response, Uri};
 use http_body::{Body as _, Frame};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::body::Body;
@@ -178,7 +179,7 @@ struct Turn(Arc<Mutex<BufWriter<Box<dyn Io>>>>);
 impl Turn {
     /// Only the connection's own task uses it, so the lock never waits.
     fn lock(&self) -> MutexGuard<'_, BufWriter<Box<dyn Io>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

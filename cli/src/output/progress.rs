@@ -5,12 +5,12 @@
 
 use std::io::{self, IsTerminal as _, stderr};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use console::Term;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
+use parking_lot::Mutex;
 
 use super::terminal;
 use crate::compat::name::Name;
@@ -54,7 +54,7 @@ impl Progress {
         if called.is_etcds() || !stderr().is_terminal() {
             return progress;
         }
-        *CURRENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress.bar.clone());
+        *CURRENT.lock() = Some(progress.bar.clone());
         let (end, ended) = channel();
         let bar = progress.bar.clone();
         let thread = thread::spawn(move || {
@@ -104,7 +104,7 @@ impl Drop for Progress {
         // The thread must not show the line after it was removed. It does not panic.
         let _ended = thread.join();
         self.bar.finish_and_clear();
-        CURRENT.lock().unwrap_or_else(PoisonError::into_inner).take();
+        CURRENT.lock().take();
     }
 }
 
@@ -158,7 +158,7 @@ impl TermLike for Terminal {
 
 /// Prints something while the line is not on the terminal.
 pub(crate) fn aside<T>(print: impl FnOnce() -> T) -> T {
-    let current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let current = CURRENT.lock().clone();
     match current {
         Some(bar) => bar.suspend(print),
         None => print(),

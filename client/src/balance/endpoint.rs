@@ -1,12 +1,13 @@
 //! One endpoint: its address, its connection, and whether it is alive.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_proto::etcdserverpb::StatusRequest;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvd_proto::proxy::NOT_SENT;
 use kvd_proto::unready;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -95,14 +96,14 @@ impl Endpoint {
 
     /// The endpoint's connection.
     pub(crate) fn channel(&self) -> Route {
-        self.channel.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.channel.lock().clone()
     }
 
     /// Closes the connection when its last call has ended; the next call makes a new one.
     pub(crate) fn disconnect(&self) {
         self.link.forget();
         let fresh = lazy(&self.connector, &self.options);
-        *self.channel.lock().unwrap_or_else(PoisonError::into_inner) = fresh;
+        *self.channel.lock() = fresh;
     }
 
     /// Records that the endpoint answered a call.

@@ -5,10 +5,11 @@
 //! refuses older requests. So the client can safely retry a mutation whose outcome is unknown, on any member.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_proto::session::OpenRequest;
 use kvd_proto::session::sessions_client::SessionsClient;
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
@@ -98,7 +99,7 @@ impl Client {
 
     /// Returns an id for a new request. Waits while too many requests are in flight.
     pub(crate) async fn ticket(&self, sessions: &Sessions) -> Ticket {
-        let session = Arc::clone(&sessions.lock());
+        let session = Arc::clone(&sessions.current.lock());
         session.ticket().await
     }
 
@@ -108,25 +109,19 @@ impl Client {
         sessions: &Sessions,
         old: &Ticket,
     ) -> Result<Ticket, Error> {
-        let known = Arc::clone(&sessions.lock());
+        let known = Arc::clone(&sessions.current.lock());
         if !Arc::ptr_eq(&known, &old.session) {
             return Ok(known.ticket().await);
         }
         let opened = Arc::new(self.open_session().await?);
         let current = {
-            let mut current = sessions.lock();
+            let mut current = sessions.current.lock();
             if Arc::ptr_eq(&current, &old.session) {
                 *current = opened;
             }
             Arc::clone(&current)
         };
         Ok(current.ticket().await)
-    }
-}
-
-impl Sessions {
-    fn lock(&self) -> MutexGuard<'_, Arc<Session>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -143,7 +138,7 @@ impl Session {
     }
 
     fn counter(&self) -> MutexGuard<'_, Counter> {
-        self.counter.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counter.lock()
     }
 }
 

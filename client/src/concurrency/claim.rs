@@ -4,9 +4,10 @@
 //! do: the second task waits here until the first is done.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The keys of a session that are in use.
@@ -38,14 +39,14 @@ impl Claims {
 
     /// Like `claim`, but does not wait.
     pub(super) fn try_claim(self: &Arc<Self>, key: &Bytes) -> Option<Claim> {
-        let is_new = self.taken.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone());
+        let is_new = self.taken.lock().insert(key.clone());
         is_new.then(|| Claim { claims: Arc::clone(self), key: key.clone() })
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.claims.taken.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.claims.taken.lock().remove(&self.key);
         self.claims.freed.notify_waiters();
     }
 }

@@ -1,11 +1,12 @@
 //! Optimistic transactions: read and write without locks, and start again after a conflict.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_proto::etcdserverpb::RangeRequest;
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
@@ -139,7 +140,7 @@ impl Stm {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 }
 

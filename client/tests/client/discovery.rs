@@ -1,7 +1,7 @@
 //! Finding endpoints: through a DNS server of the test, and by asking a member for the others.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -10,6 +10,7 @@ use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{Name, RData, Record};
 use kvd_client::{Client, Discovery};
 use kvd_kit::wait;
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 
 use crate::support::{address, patient, put_surely, start};
@@ -34,7 +35,7 @@ async fn serve(socket: UdpSocket, records: Records) -> Result<()> {
         let query = asked.queries.first().context("a question")?.clone();
         let mut answer = Message::response(asked.metadata.id, asked.metadata.op_code);
         answer.add_query(query.clone());
-        for (name, data) in records.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (name, data) in records.lock().iter() {
             if name == query.name() && data.record_type() == query.query_type() {
                 // TTL 0, so that the answer is not cached.
                 answer.add_answer(Record::from_rdata(name.clone(), 0, data.clone()));
@@ -79,11 +80,11 @@ async fn srv_records_name_the_endpoints_and_are_followed() -> Result<()> {
         .name_server(server);
     let client = Client::connect(options).await?;
     client.put("where", "first").await?;
-    records.lock().unwrap_or_else(PoisonError::into_inner)[0].1 = record(&second)?;
+    records.lock()[0].1 = record(&second)?;
     endpoints_become(&client, &[second]).await?;
     assert!(client.get("where").await?.is_none(), "the other cluster");
     // If the name disappears, the endpoints stay as they were.
-    records.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    records.lock().clear();
     client.put("where", "second").await?;
     Ok(())
 }

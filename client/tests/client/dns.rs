@@ -1,6 +1,5 @@
 //! Looking up endpoints in DNS, without a server behind them.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -29,7 +28,7 @@ async fn every_address_of_a_name_is_an_endpoint() -> Result<()> {
     let client = Client::lazy(options)?;
     let v4 = |last| format!("127.0.0.{last}:{port}");
     endpoints_become(&client, &[v4(1), v4(2), format!("[::1]:{port}")]).await?;
-    records.lock().unwrap_or_else(PoisonError::into_inner).remove(0);
+    records.lock().remove(0);
     endpoints_become(&client, &[v4(2), format!("[::1]:{port}")]).await?;
     Ok(())
 }

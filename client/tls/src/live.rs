@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
 
 use crate::chain::{Link, Trusted, Warning};
 use crate::files::{FileError, Source};
@@ -81,7 +83,7 @@ impl<T> Live<T> {
     }
 
     pub(crate) fn current(&self) -> Arc<T> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     /// Whether anything can change.
@@ -90,7 +92,7 @@ impl<T> Live<T> {
     }
 
     pub(crate) fn refresh(&self) -> Refreshed {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let stamps = stamps(&self.files);
         if *seen == stamps {
             return Refreshed::Unchanged;
@@ -98,9 +100,8 @@ impl<T> Live<T> {
         *seen = stamps;
         match (self.make)() {
             Ok(made) => {
-                *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(made);
-                *self.findings.lock().unwrap_or_else(PoisonError::into_inner) =
-                    self.certificates.examine();
+                *self.current.write() = Arc::new(made);
+                *self.findings.lock() = self.certificates.examine();
                 Refreshed::Replaced
             }
             Err(error) => Refreshed::Failed(error),
@@ -108,7 +109,7 @@ impl<T> Live<T> {
     }
 
     pub(crate) fn findings(&self) -> Findings {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.findings.lock().clone()
     }
 }
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -137,7 +138,7 @@ impl Checks {
     }
 
     pub(crate) fn take_found(&self) -> Found {
-        std::mem::take(&mut self.found.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.found.lock())
     }
 
     fn check_chain(
@@ -163,7 +164,7 @@ impl Checks {
                 );
             }
         }
-        self.found.lock().unwrap_or_else(PoisonError::into_inner).warnings = warnings;
+        self.found.lock().warnings = warnings;
         Ok(())
     }
 
@@ -209,7 +210,7 @@ impl Checks {
 
     /// The code chooses the alert for the other end.
     fn refuse_as(&self, code: CertificateError, refusal: Refusal) -> Error {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner).refusal = Some(refusal);
+        self.found.lock().refusal = Some(refusal);
         code.into()
     }
 }

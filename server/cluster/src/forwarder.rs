@@ -4,11 +4,12 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Weak, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use parking_lot::{Condvar, Mutex};
 
 /// Bytes that are copied at once.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -97,7 +98,7 @@ impl Forwarder {
 
     /// Closes all connections, so that the bytes that it held back are lost. New connections work.
     pub fn cut(&self) {
-        let sockets = self.gate.sockets.lock().unwrap_or_else(PoisonError::into_inner);
+        let sockets = self.gate.sockets.lock();
         for socket in sockets.iter().filter_map(Weak::upgrade) {
             // This fails only if the connection is closed already.
             let _closed = socket.shutdown(Shutdown::Both);
@@ -122,17 +123,17 @@ impl Drop for Forwarder {
 
 impl Gate {
     fn set(&self, mode: Mode) {
-        *self.mode.lock().unwrap_or_else(PoisonError::into_inner) = mode;
+        *self.mode.lock() = mode;
         self.changed.notify_all();
     }
 
     /// Waits while the forwarder holds back this direction; false if it has ended.
     fn passes(&self, direction: Direction) -> bool {
-        let mode = self.mode.lock().unwrap_or_else(PoisonError::into_inner);
-        let mode = self.changed.wait_while(mode, |mode| {
+        let mut mode = self.mode.lock();
+        self.changed.wait_while(&mut mode, |mode| {
             *mode == Mode::Swallows || (*mode == Mode::Mutes && direction == Direction::ToCaller)
         });
-        *mode.unwrap_or_else(PoisonError::into_inner) != Mode::Ended
+        *mode != Mode::Ended
     }
 }
 
@@ -144,7 +145,7 @@ fn forward(
     gate: &Arc<Gate>,
 ) -> std::io::Result<()> {
     let (caller, target) = (Arc::new(caller), Arc::new(TcpStream::connect(target)?));
-    let mut sockets = gate.sockets.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut sockets = gate.sockets.lock();
     sockets.retain(|socket| socket.strong_count() > 0);
     sockets.extend([Arc::downgrade(&caller), Arc::downgrade(&target)]);
     drop(sockets);

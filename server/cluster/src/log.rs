@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Lines that are kept; beyond that the oldest is dropped.
 const LINES_MAX: usize = 20_000;
@@ -31,7 +32,7 @@ impl Log {
         let mut output = BufReader::new(output);
         while let Ok(Some(line)) = next_line(&mut output) {
             on_line(&line);
-            let mut read = self.lock();
+            let mut read = self.read.lock();
             if read.lines.len() == LINES_MAX {
                 read.lines.pop_front();
             }
@@ -44,13 +45,13 @@ impl Log {
 
     /// Notes that the process is gone.
     pub(crate) fn end(&self) {
-        self.lock().ended = true;
+        self.read.lock().ended = true;
         self.changed.notify_all();
     }
 
     /// The lines that are kept.
     pub(crate) fn lines(&self) -> Vec<String> {
-        self.lock().lines.iter().cloned().collect()
+        self.read.lock().lines.iter().cloned().collect()
     }
 
     /// Whether a line contains `text` before the log ends or time is up.
@@ -71,13 +72,9 @@ impl Log {
         done: impl Fn(&Lines) -> bool,
     ) -> MutexGuard<'_, Lines> {
         let goes_on = |read: &mut Lines| !read.ended && !done(read);
-        let woken = self.changed.wait_timeout_while(self.lock(), patience, goes_on);
-        woken.unwrap_or_else(PoisonError::into_inner).0
-    }
-
-    /// A thread that panicked leaves whole lines behind.
-    fn lock(&self) -> MutexGuard<'_, Lines> {
-        self.read.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut lines = self.read.lock();
+        self.changed.wait_while_for(&mut lines, goes_on, patience);
+        lines
     }
 }
 

@@ -37,9 +37,10 @@
 mod rows;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::rows::{
     decode_answer, decode_answer_key, decode_index, decode_session, encode_answer,
@@ -147,9 +148,9 @@ impl SharedSessions {
         Self(Arc::new(Mutex::new(sessions)))
     }
 
-    /// Hold it only for short. Ignores poisoning: a panic while the lock is held ends the process anyway.
+    /// Hold it only for short.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Sessions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::ids::ChangeId;
+use parking_lot::Mutex;
 
 use crate::bbolt::{Db, ReadAt as _};
 use crate::buckets::Imported;
@@ -38,16 +38,12 @@ impl Overlay {
         Ok(Self { db: Db::open(database)?, state, later: Mutex::default() })
     }
 
-    fn later(&self) -> MutexGuard<'_, Later> {
-        self.later.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn read(&self, id: BlockId) -> Result<Option<Bytes>, FileError> {
         if id.sequence == self.state.meta.sequence {
             let block = database::blocks(&self.db, id.first)?.next().transpose()?;
             return Ok(block.map(|(_id, block)| block));
         }
-        let later = self.later();
+        let later = self.later.lock();
         let (Some(file), Some((offset, size))) = (&later.file, later.blocks.get(&id)) else {
             return Ok(None);
         };
@@ -59,7 +55,7 @@ impl Overlay {
 
 impl CheckpointStore for Overlay {
     fn meta(&self) -> Result<Option<Meta>, StoreError> {
-        if self.later().file.is_some() {
+        if self.later.lock().file.is_some() {
             return Err(StoreError::Failed("only one state can use it".to_owned()));
         }
         let Imported { meta, blocks, rows, .. } = &self.state;
@@ -89,7 +85,7 @@ impl CheckpointStore for Overlay {
     }
 
     fn commit(&self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
-        let mut later = self.later();
+        let mut later = self.later.lock();
         let later = &mut *later;
         let file = match &mut later.file {
             Some(file) => file,
@@ -105,7 +101,7 @@ impl CheckpointStore for Overlay {
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {
-        Ok(self.db.size_bytes() + self.later().size_bytes)
+        Ok(self.db.size_bytes() + self.later.lock().size_bytes)
     }
 
     /// Nothing stays long enough to matter.

@@ -21,8 +21,8 @@
 //! `request/write.rs` says where a budget can act on a write.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use kvd_core::limits::ANSWER_BYTES_AHEAD;
 use kvd_net::{Client, Connection};
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::Unavailable;
@@ -303,7 +304,7 @@ impl Budget {
 impl Pool {
     fn waits(&self) -> MutexGuard<'_, Waits> {
         // A panic aborts the process, so the content is always whole.
-        self.waits.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waits.lock()
     }
 
     fn end_stalled(&self) {

@@ -1,10 +1,11 @@
 //! Lets those who meet a damaged block wait for its repair, which `tasks/repair` makes in rounds.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::outcome::Lost;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -91,6 +92,6 @@ impl Damage {
     }
 
     pub(crate) fn findings(&self) -> MutexGuard<'_, Findings> {
-        self.0.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.findings.lock()
     }
 }

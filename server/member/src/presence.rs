@@ -7,11 +7,12 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::ids::ClusterId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -132,7 +133,7 @@ impl Presence {
     }
 
     fn pauses(&self) -> MutexGuard<'_, VecDeque<Range<Instant>>> {
-        self.0.pauses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.pauses.lock()
     }
 }
 

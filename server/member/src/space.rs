@@ -19,13 +19,14 @@
 
 mod fit;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_proto::peer;
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::{Level, Measured, SpaceWatch, owed, stored};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use self::fit::{Fit, Offer, of_quorum};
@@ -159,7 +160,7 @@ impl Space {
 
     /// The findings of the task that frees space.
     pub(crate) fn store(&self) -> MutexGuard<'_, StoreUse> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        self.store.lock()
     }
 
     fn room(&self, member: MemberId) -> Option<peer::Room> {
@@ -171,7 +172,7 @@ impl Space {
 
     fn fit(&self, bytes: u64) -> Fit {
         let now = Instant::now();
-        let mut credit = self.credit.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut credit = self.credit.lock();
         if let Some(left) = credit.0.checked_sub(bytes).filter(|_| now < credit.1) {
             credit.0 = left;
             return Fit::Yes(left);

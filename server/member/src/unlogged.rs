@@ -4,11 +4,11 @@
 //! lease. So no lease ends early. The time travels as an age in the members' reports, and a delay only makes it later.
 //! A member that starts knows only that its earlier confirmations came before its start.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::ids::MemberId;
 use kvd_proto::peer::Report;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::peer::pool::Peers;
@@ -52,14 +52,14 @@ impl Unlogged {
 
     /// Adds this member's knowledge to its report.
     pub(crate) fn tell(&self, report: Report) -> Report {
-        let (follows, known) = (self.raft.followed(), self.known());
+        let (follows, known) = (self.raft.followed(), self.known.lock());
         let knows_unlogged = known.settled.is_some_and(|it| Some(it.0.ballot()) == follows);
         Report { follows, unlogged_ms: millis(known.age()), knows_unlogged, ..report }
     }
 
     /// Takes another member's report. Only those of leaders count, or delays would add up.
     pub(crate) fn note(&self, report: &Report) {
-        let (age, mut known) = (Duration::from_millis(report.unlogged_ms), self.known());
+        let (age, mut known) = (Duration::from_millis(report.unlogged_ms), self.known.lock());
         if !report.knows_unlogged {
             return;
         }
@@ -71,11 +71,11 @@ impl Unlogged {
 
     /// The age of the last such renewal of all earlier leaders; `None` if no quorum follows this one.
     pub(crate) async fn settle(&self, leadership: Leadership) -> Option<Duration> {
-        if let Some((_, age, at)) = self.known().settled.filter(|it| it.0 == leadership) {
+        if let Some((_, age, at)) = self.known.lock().settled.filter(|it| it.0 == leadership) {
             return Some(age + at.elapsed());
         }
         let told = self.exchange(leadership).await?;
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.note(told);
         (known.is_told, known.settled) = (true, Some((leadership, known.age(), Instant::now())));
         Some(known.age())
@@ -89,7 +89,7 @@ impl Unlogged {
 
     /// Has a quorum confirm this leadership, and note a renewal without the log.
     pub(crate) async fn confirm_renewal(&self, leadership: Leadership) -> Option<()> {
-        self.known().note(Duration::ZERO);
+        self.known.lock().note(Duration::ZERO);
         self.spread(leadership).await
     }
 
@@ -114,9 +114,5 @@ impl Unlogged {
             .timeout(limit, peers.probe_until(of_quorum))
             .await
             .map(Duration::from_millis)
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,9 +5,10 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ring::hmac;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::time::Instant;
@@ -134,7 +135,7 @@ impl Passwords {
             return Ok(());
         }
         let guesser = (self.shared.tag(&[user.as_bytes()]), from);
-        if lock(&self.shared.guesses).get_mut(&guesser).is_some_and(Guesses::are_used_up) {
+        if self.shared.guesses.lock().get_mut(&guesser).is_some_and(Guesses::are_used_up) {
             return Err(Refused::TooMany);
         }
         Ok(())
@@ -157,10 +158,10 @@ impl Passwords {
             return known;
         }
         let (shared, cost) = (Arc::clone(&self.shared), self.cost);
-        let check = Arc::clone(lock(&self.under_way).entry((guess, from)).or_default());
+        let check = Arc::clone(self.under_way.lock().entry((guess, from)).or_default());
         let verify = async { self.run(from, move || shared.verify(attempt, cost)).await? };
         let checked = *check.get_or_init(|| verify).await;
-        let mut under_way = lock(&self.under_way);
+        let mut under_way = self.under_way.lock();
         under_way.remove(&(guess, from));
         if under_way.len() > GUESSERS_MAX {
             // Their clients have left before the end.
@@ -214,7 +215,7 @@ impl Shared {
     /// Whether this password was correct before, for the same hash.
     fn knows(&self, user: &str, hash: &str, password: &Password) -> bool {
         let tag = self.tag(&[hash.as_bytes(), &password.0]);
-        lock(&self.correct).get(user).is_some_and(|known| *known == tag)
+        self.correct.lock().get(user).is_some_and(|known| *known == tag)
     }
 
     /// The result of an earlier check of the same password.
@@ -224,7 +225,7 @@ impl Shared {
             return Some(Ok(()));
         }
         // A program that goes on with an old password uses up no guesses of others at its address.
-        let is_wrong = lock(&self.guesses).get(guesser)?.know_as_wrong(guess);
+        let is_wrong = self.guesses.lock().get(guesser)?.know_as_wrong(guess);
         is_wrong.then_some(Err(Refused::Wrong))
     }
 
@@ -238,19 +239,19 @@ impl Shared {
         let nobody = || self.nobody.get_or_init(|| bcrypt::hash("", cost).unwrap_or_default());
         let fits = bcrypt::verify(&password.0, hash.as_ref().unwrap_or_else(nobody));
         let Some(hash) = hash.filter(|_| fits.unwrap_or(false)) else {
-            if let Some(guesses) = lock(&self.guesses).get_mut(&guesser) {
+            if let Some(guesses) = self.guesses.lock().get_mut(&guesser) {
                 guesses.set_wrong(&guess);
             }
             return Err(Refused::Wrong);
         };
-        lock(&self.correct).insert(user, self.tag(&[hash.as_bytes(), &password.0]));
-        lock(&self.guesses).remove(&guesser);
+        self.correct.lock().insert(user, self.tag(&[hash.as_bytes(), &password.0]));
+        self.guesses.lock().remove(&guesser);
         Ok(())
     }
 
     /// Counts a guess before it is checked, or several could be made at the same time.
     fn begin(&self, guesser: Guesser, password: Tag) -> Result<(), Refused> {
-        let mut all = lock(&self.guesses);
+        let mut all = self.guesses.lock();
         if all.len() >= GUESSERS_MAX && !all.contains_key(&guesser) {
             all.clear();
         }
@@ -274,10 +275,6 @@ impl Shared {
         tag.copy_from_slice(context.sign().as_ref());
         tag
     }
-}
-
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -312,7 +309,7 @@ mod tests {
         }
         let elsewhere = Some(IpAddr::from([10, 0, 0, 1]));
         assert_eq!(passwords.check("a", Some(&hash), given("right"), elsewhere).await, Ok(()));
-        assert!(lock(&passwords.shared.guesses).len() < GUESSERS_MAX);
+        assert!(passwords.shared.guesses.lock().len() < GUESSERS_MAX);
     }
 
     #[tokio::test]
@@ -345,6 +342,6 @@ mod tests {
         let checks = (0..1000).map(|_| passwords.check("a", Some(&hash), given("right"), None));
         let checked = futures_util::future::join_all(checks).await;
         assert!(checked.iter().all(Result::is_ok));
-        assert!(lock(&passwords.under_way).is_empty());
+        assert!(passwords.under_way.lock().is_empty());
     }
 }

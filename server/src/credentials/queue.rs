@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_member::threads::give_way;
+use parking_lot::{Condvar, Mutex};
 
 /// Threads that work off a queue.
 const THREADS: usize = 2;
@@ -66,7 +67,7 @@ impl Queue {
 
     /// Adds work. If there is no room, this work or that of a busier address is dropped.
     pub(super) fn push(&self, from: Option<IpAddr>, work: Work) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.add(&prefixes(from), work);
         if waiting.count > WAITING_MAX {
             waiting.drop_from_busiest();
@@ -77,17 +78,13 @@ impl Queue {
 
     /// Waits for the next piece of work.
     fn next(&self) -> Work {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         loop {
             if let Some(work) = waiting.take() {
                 return work;
             }
-            waiting = self.arrived.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            self.arrived.wait(&mut waiting);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -156,12 +153,12 @@ mod tests {
         for address in addresses {
             let order = Arc::clone(&order);
             let from = Some(address.parse().unwrap());
-            queue.push(from, Box::new(move || order.lock().unwrap().push(address)));
+            queue.push(from, Box::new(move || order.lock().push(address)));
         }
-        let mut waiting = queue.lock();
+        let mut waiting = queue.waiting.lock();
         std::iter::from_fn(|| waiting.take()).for_each(|work| work());
         assert!(waiting.turns.is_empty());
-        order.lock().unwrap().clone()
+        order.lock().clone()
     }
 
     #[test]

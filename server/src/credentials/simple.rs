@@ -2,7 +2,6 @@
 //! the log, and every member can check every token.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -10,6 +9,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use kvd_core::auth::Auth;
 use kvd_core::ids::Index;
 use kvd_tls::now;
+use parking_lot::Mutex;
 use ring::hmac;
 use tokio::time::Instant;
 
@@ -104,7 +104,7 @@ impl SimpleTokens {
         let is_young = now().saturating_sub(claims.issued) < ttl_seconds;
         let moment = Instant::now();
         let is_recent = |last: &Instant| moment.duration_since(*last) < self.ttl;
-        let mut used = self.used();
+        let mut used = self.used.lock();
         if !is_young && !used.last.get(&claims.number).is_some_and(is_recent) {
             return false;
         }
@@ -116,10 +116,6 @@ impl SimpleTokens {
             used.last.insert(claims.number, moment);
         }
         true
-    }
-
-    fn used(&self) -> MutexGuard<'_, Used> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

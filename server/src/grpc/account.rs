@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_member::User;
 use kvd_net::Client;
@@ -10,6 +10,7 @@ use kvd_telemetry::accounts::tally::Tally;
 use kvd_telemetry::accounts::{Accounts, micros};
 use kvd_telemetry::ledger::{self, Charge, Prefix, Timing};
 use kvd_telemetry::metrics::Metrics;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -158,7 +159,7 @@ impl Account {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

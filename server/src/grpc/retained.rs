@@ -5,13 +5,14 @@
 use std::collections::HashMap;
 use std::fs;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_member::error::Unavailable;
 use kvd_member::limits::CALL_BYTES;
 use kvd_member::memory::{Memory, Use};
 use kvd_net::Client;
+use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 
 use super::status;
@@ -112,7 +113,7 @@ impl Retained {
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock()
     }
 
     /// Counts a new call.
@@ -201,6 +202,6 @@ mod tests {
         free.store(0, Ordering::Relaxed);
         assert!(first.keep(0).is_ok(), "a call that does not grow is never refused");
         drop((first, second));
-        assert!(retained.counts.lock().unwrap().by_address.is_empty());
+        assert!(retained.counts.lock().by_address.is_empty());
     }
 }

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::ids::MemberId;
@@ -20,6 +20,7 @@ use kvd_member::node::{Node, Status};
 use kvd_proto::insight::incident::Kind;
 use kvd_proto::peer;
 use kvd_telemetry::accounts::{micros, wall_clock_ms};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -75,12 +76,12 @@ impl Incidents {
             let detail = short(&format!("it began to rebuild its state ({reason})"));
             record.happened(Fault::new(Kind::Repair, own.0, &detail), now_ms);
         }
-        *lock(&self.open) = Some(Open { record, path, own: own.0 });
+        *self.open.lock() = Some(Open { record, path, own: own.0 });
     }
 
     /// The record, for a survey.
     pub(crate) fn message(&self) -> Option<peer::Incidents> {
-        lock(&self.open).as_ref().map(|open| open.record.message(wall_clock_ms()))
+        self.open.lock().as_ref().map(|open| open.record.message(wall_clock_ms()))
     }
 
     /// Observes the member until the future is dropped.
@@ -91,13 +92,13 @@ impl Incidents {
             let (status, now_ms) = (node.status(), wall_clock_ms());
             let (faults, events) =
                 (observer.faults(&node, &status), observer.events(&status, overslept));
-            if let Some(Open { record, .. }) = &mut *lock(&self.open) {
+            if let Some(Open { record, .. }) = &mut *self.open.lock() {
                 let has_changed = record.observe(faults, now_ms) || !events.is_empty();
                 events.into_iter().for_each(|event| record.happened(event, now_ms));
                 saved_ms = saved_ms.filter(|saved| !has_changed && !record.has_outgrown(*saved));
             }
             // A stalled disk delays the next observation by one interval at most.
-            if saved_ms.is_none() && self.writing.try_lock().is_ok() {
+            if saved_ms.is_none() && self.writing.try_lock().is_some() {
                 saved_ms = self.save(POLL).await.then_some(now_ms);
             }
             let due = Instant::now() + POLL;
@@ -108,7 +109,7 @@ impl Incidents {
 
     /// Notes why the process ends. A process that cannot do so counts as crashed.
     pub(crate) async fn end(self: &Arc<Self>, reason: &str) {
-        match &mut *lock(&self.open) {
+        match &mut *self.open.lock() {
             Some(Open { record, own, .. }) => {
                 record.observe(vec![Fault::new(Kind::Down, *own, &short(reason))], wall_clock_ms())
             }
@@ -132,8 +133,8 @@ impl Incidents {
     }
 
     fn write(&self) -> io::Result<()> {
-        let _writing = lock(&self.writing);
-        let path = lock(&self.open).as_ref().map(|open| open.path.clone());
+        let _writing = self.writing.lock();
+        let path = self.open.lock().as_ref().map(|open| open.path.clone());
         let Some((path, message)) = path.zip(self.message()) else { return Ok(()) };
         let temporary = path.with_extension("tmp");
         fs::write(&temporary, message.encode_to_vec())?;
@@ -149,10 +150,6 @@ fn read(path: &Path) -> io::Result<peer::Incidents> {
 
 fn short(text: &str) -> String {
     text.chars().take(DETAIL_MAX).collect()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Finds the faults in the state of a member.

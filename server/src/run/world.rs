@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
@@ -27,6 +27,7 @@ use kvd_storage::fs::{Disk, RealDisk};
 use kvd_storage::space::{GRAIN_BYTES, Level, Room, SpaceWatch};
 use kvd_telemetry::metrics::Meters;
 use kvd_telemetry::traces::Traces;
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::runtime::Handle;
 use tokio::sync::watch;

@@ -1,6 +1,5 @@
 //! Updates the figures of the node and the process, then writes all metrics: for `/metrics`, and for a survey.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, fs};
 
@@ -13,6 +12,7 @@ use kvd_member::node::{Node, Status};
 use kvd_member::refusals::Refused;
 use kvd_proto::members::ProgressReply;
 use kvd_telemetry::metrics::{Figures, Follower, MemberFigures, Metrics, QuotaRow};
+use parking_lot::Mutex;
 
 use super::convert::maintenance::quota_bytes;
 
@@ -21,7 +21,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// The metrics of a node with this status, in Prometheus' text format.
 pub(crate) fn text(node: &Node, metrics: &Metrics, status: &Status) -> Result<String, fmt::Error> {
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = ONE_AT_A_TIME.lock();
     set_node(metrics.figures(), status);
     let differ = status.state_differs.iter().map(|(id, odd)| (id.to_string(), *odd));
     metrics.members().set_state_differs(differ);

@@ -1,7 +1,7 @@
 //! The Lease service.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::response::Response;
 use futures_util::{Stream, StreamExt, stream};
@@ -13,6 +13,7 @@ use kvd_member::error::Unavailable;
 use kvd_member::node::Node;
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::etcdserverpb as pb;
+use parking_lot::Mutex;
 use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -49,7 +50,7 @@ impl LeaseService {
         if asked != 0 {
             return LeaseId(asked);
         }
-        let mut ids = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ids = self.ids.lock();
         LeaseId(ids.random_range(1..=i64::MAX))
     }
 

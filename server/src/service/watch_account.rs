@@ -1,10 +1,11 @@
 //! Charges the watches of a stream while they are open, and their responses, each to the prefix of its watch.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_member::watch::{Message, WatchId};
 use kvd_telemetry::ledger::{Charge, Client, Prefix};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::grpc::account::Account;
@@ -33,7 +34,7 @@ impl Requested {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Prefix>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

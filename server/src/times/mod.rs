@@ -8,13 +8,14 @@ mod notes;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kvd_core::ids::Revision;
 use kvd_member::node::Node;
 use kvd_net::shutdown::Shutdown;
 use kvd_proto::members::RevisionAtReply;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::notes::{Change, Notes};
 
@@ -120,7 +121,7 @@ impl Times {
     }
 
     fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

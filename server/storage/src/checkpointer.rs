@@ -7,12 +7,13 @@
 //!
 //! [`Checkpointer::step`] never waits; [`Checkpointer::run`] is the body of a thread around it.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use kvd_core::checkpoint::{Checkpoint, CheckpointStore, Meta, StoreError};
 use kvd_core::ids::LogId;
+use parking_lot::{Condvar, Mutex};
 
 /// Longest wait for the log or for room before the next check; a wake-up may end it earlier.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -166,7 +167,7 @@ impl Wake {
 
     /// Signals that something the checkpointer may wait for has changed.
     pub fn wake(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.calls += 1;
         if std::mem::take(&mut state.awaited) {
             self.changed.notify_all();
@@ -175,26 +176,26 @@ impl Wake {
 
     /// Signals that the member stops: a checkpoint that still waits is abandoned.
     pub fn close(&self) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).closed = true;
+        self.state.lock().closed = true;
         self.changed.notify_all();
     }
 
     /// Whether the member stops, or its state was replaced.
     pub fn is_closed(&self) -> bool {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).closed
+        self.state.lock().closed
     }
 
     fn seen(&self) -> u64 {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).calls
+        self.state.lock().calls
     }
 
     /// Waits for a wake-up after `seen`, but no longer than `limit`.
     fn wait(&self, seen: u64, limit: Duration) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.awaited = true;
         let quiet = |state: &mut WakeState| state.calls == seen && !state.closed;
         // The caller checks again in either case, so the reason for the end of the wait does not matter.
-        drop(self.changed.wait_timeout_while(state, limit, quiet));
+        self.changed.wait_while_for(&mut state, quiet, limit);
     }
 }
 
@@ -226,11 +227,11 @@ mod tests {
         let gates = Gates {
             durable: Box::new({
                 let durable = Arc::clone(&durable);
-                move || *durable.lock().unwrap()
+                move || *durable.lock()
             }),
             room: Box::new({
                 let room = Arc::clone(&room);
-                move |_bytes| *room.lock().unwrap()
+                move |_bytes| *room.lock()
             }),
             report: Box::new(move |message| report.send(message).unwrap()),
         };
@@ -255,15 +256,15 @@ mod tests {
         scene.send.send(draft(1)).unwrap();
         assert_eq!(scene.checkpointer.step(), Step::WaitsForLog);
         // Entries of an older term do not cover it, even at higher indexes.
-        *scene.durable.lock().unwrap() = log_id(1, 500);
+        *scene.durable.lock() = log_id(1, 500);
         assert_eq!(scene.checkpointer.step(), Step::WaitsForLog);
-        *scene.durable.lock().unwrap() = log_id(2, 99);
+        *scene.durable.lock() = log_id(2, 99);
         assert_eq!(scene.checkpointer.step(), Step::WaitsForLog);
         // Entries of a newer leader at lower indexes do not cover it either.
-        *scene.durable.lock().unwrap() = log_id(3, 99);
+        *scene.durable.lock() = log_id(3, 99);
         assert_eq!(scene.checkpointer.step(), Step::WaitsForLog);
         assert_eq!(scene.store.commits(), 0);
-        *scene.durable.lock().unwrap() = log_id(2, 100);
+        *scene.durable.lock() = log_id(2, 100);
         assert_eq!(scene.checkpointer.step(), Step::Committed);
         let report = scene.reports.try_recv().unwrap();
         assert!(matches!(report, Report::Durable(meta) if meta == draft(1).meta));
@@ -273,12 +274,12 @@ mod tests {
     #[test]
     fn a_full_device_delays_a_checkpoint() {
         let mut scene = scene();
-        *scene.durable.lock().unwrap() = log_id(2, 100);
-        *scene.room.lock().unwrap() = false;
+        *scene.durable.lock() = log_id(2, 100);
+        *scene.room.lock() = false;
         scene.send.send(draft(1)).unwrap();
         assert_eq!(scene.checkpointer.step(), Step::WaitsForSpace);
         assert!(matches!(scene.reports.try_recv().unwrap(), Report::NoSpace));
-        *scene.room.lock().unwrap() = true;
+        *scene.room.lock() = true;
         scene.store.fail_next(Fault::NoSpace);
         assert_eq!(scene.checkpointer.step(), Step::WaitsForSpace, "the store has the last word");
         assert_eq!(scene.checkpointer.step(), Step::Committed);
@@ -287,7 +288,7 @@ mod tests {
     #[test]
     fn a_failed_store_ends_it() {
         let mut scene = scene();
-        *scene.durable.lock().unwrap() = log_id(2, 100);
+        *scene.durable.lock() = log_id(2, 100);
         scene.store.fail_next(Fault::Failed);
         scene.send.send(draft(1)).unwrap();
         assert_eq!(scene.checkpointer.step(), Step::Stopped);
@@ -302,7 +303,7 @@ mod tests {
         send.send(draft(1)).unwrap();
         thread::scope(|scope| {
             scope.spawn(|| checkpointer.run(&wake));
-            *durable.lock().unwrap() = log_id(2, 200);
+            *durable.lock() = log_id(2, 200);
             wake.wake();
         });
         assert!(matches!(reports.recv().unwrap(), Report::Durable(_)));

@@ -33,11 +33,12 @@ mod verify;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use self::dead_ranges::DeadRanges;
 pub(crate) use self::device::holds_checkpoint;
@@ -135,20 +136,20 @@ impl SledStore {
     }
 
     fn sequence(&self) -> u64 {
-        let covered = self.covered.read().unwrap_or_else(PoisonError::into_inner);
+        let covered = self.covered.read();
         covered.as_ref().map_or(0, |covered| covered.meta.sequence)
     }
 
     fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changes.lock()
     }
 
     fn proof(&self) -> MutexGuard<'_, Option<Proof>> {
-        self.proof.lock().unwrap_or_else(PoisonError::into_inner)
+        self.proof.lock()
     }
 
     fn dead_ranges(&self) -> RwLockReadGuard<'_, DeadRanges> {
-        self.dead_ranges.read().unwrap_or_else(PoisonError::into_inner)
+        self.dead_ranges.read()
     }
 
     /// Whether an existing row is garbage as of a checkpoint.
@@ -168,7 +169,7 @@ impl SledStore {
 
 impl CheckpointStore for SledStore {
     fn meta(&self) -> Result<Option<Meta>, StoreError> {
-        let covered = self.covered.read().unwrap_or_else(PoisonError::into_inner);
+        let covered = self.covered.read();
         Ok(covered.as_ref().map(|covered| covered.meta.clone()))
     }
 
@@ -198,7 +199,7 @@ impl CheckpointStore for SledStore {
     fn some_blocks(&self, ids: &[BlockId]) -> Result<Vec<Option<Bytes>>, StoreError> {
         let mut blocks = Vec::with_capacity(ids.len());
         for some in ids.chunks(BLOCKS_TOGETHER) {
-            let _reads = self.reads.read().unwrap_or_else(PoisonError::into_inner);
+            let _reads = self.reads.read();
             let sequence = self.sequence();
             let mut finder = Finder::new(&self.tree, some.last().map(|last| keys::block(*last)));
             for id in some {

@@ -8,9 +8,10 @@ mod plan;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::ids::Index;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::plan::AMPLE_BYTES;
 pub use self::plan::{
@@ -185,11 +186,11 @@ impl SpaceWatch {
     }
 
     fn devices(&self) -> MutexGuard<'_, Devices> {
-        self.devices.lock().unwrap_or_else(PoisonError::into_inner)
+        self.devices.lock()
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

@@ -14,10 +14,11 @@ use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
 use std::process;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 
 use self::router::Router;
 use self::switch::Switch;
@@ -89,16 +90,11 @@ impl Network {
         let members = self.namespaces.len();
         let row = |from| (0..members).map(|to| link(from, to)).collect();
         let links = (0..members).map(row).collect();
-        lock(&self.switch).set(links);
+        self.switch.lock().set(links);
     }
 
     /// The number of packets that faults have dropped or delayed so far.
     pub fn harmed(&self) -> u64 {
-        lock(&self.switch).harmed()
+        self.switch.lock().harmed()
     }
-}
-
-/// The switch is valid after every step, so a panic of another thread does not matter.
-fn lock(switch: &Mutex<Switch>) -> MutexGuard<'_, Switch> {
-    switch.lock().unwrap_or_else(PoisonError::into_inner)
 }

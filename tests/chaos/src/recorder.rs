@@ -6,7 +6,6 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use anyhow::Context as _;
@@ -14,6 +13,7 @@ use kvd_check::{
     Caller, Checker, FinalRead, KeyValue, Limits, Nanos, Outcome, RangeRequest, Reply, Request,
     Revision, Violation,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::report::{Ending, Series};
 use crate::settings::FAULT_TIME_MAX;
@@ -72,8 +72,7 @@ impl Recorder {
 
     /// Calls `record` with the records.
     pub(crate) fn with<T>(&self, record: impl FnOnce(&mut Recorded) -> T) -> T {
-        let mut inner: MutexGuard<'_, _> =
-            self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner: MutexGuard<'_, _> = self.inner.lock();
         inner.now = u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
         record(&mut inner)
     }

@@ -5,13 +5,13 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use kvd_cluster::{Member, Plan};
 use kvd_kit::cluster::{loopback_network, memory_folder};
 use kvd_kit::programs::{self, Etcd};
 use kvd_kit::{running, wait};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -136,14 +136,14 @@ impl Site {
     /// Stops a member with SIGTERM.
     pub(super) fn stop(&mut self, host: usize) -> Result<()> {
         let member = self.members.remove(&host).context("the member runs")?;
-        let mut member = lock(&member);
+        let mut member = member.lock();
         ensure!(member.terminate()?.success(), "{}", member.tail());
         Ok(())
     }
 
     /// The process that was last started on a host.
     pub(super) fn member(&self, host: usize) -> Result<MutexGuard<'_, Member>> {
-        self.members.get(&host).map(lock).context("the member was started")
+        self.members.get(&host).map(Mutex::lock).context("the member was started")
     }
 
     /// Ends a member with SIGKILL, if it still runs.
@@ -158,7 +158,8 @@ impl Site {
     /// Repeats `attempt` until it succeeds. Fails at once if a member has ended.
     pub(super) fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let has_ended = || {
-            let mut ended = self.members.values().map(lock).filter(|member| member.has_ended());
+            let mut ended =
+                self.members.values().map(Mutex::lock).filter(|member| member.has_ended());
             ended.any(|mut member| !member.tail().contains(NO_RESPONSE) || member.spawn().is_err())
         };
         let result = wait::ok(what, || if has_ended() { Ok(None) } else { attempt().map(Some) })?;
@@ -253,14 +254,10 @@ impl Site {
     pub(super) fn logs(&self) -> String {
         self.members
             .values()
-            .map(lock)
+            .map(Mutex::lock)
             .map(|it| format!("--- {}:\n{}\n", it.name(), it.tail()))
             .collect()
     }
-}
-
-fn lock(member: &Mutex<Member>) -> MutexGuard<'_, Member> {
-    member.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn new_certificate(name: &str) -> String {

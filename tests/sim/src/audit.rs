@@ -1,7 +1,7 @@
 //! Reads everything back after all faults have ended: within a time limit, every member must answer and have the same
 //! content.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_check::{FinalRead, Outcome, PutRequest, Request};
@@ -9,6 +9,7 @@ use kvd_proto::etcdserverpb as pb;
 use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::lease_client::LeaseClient;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tonic::Status;
@@ -71,7 +72,7 @@ pub async fn audit(
             Err(what) => result = Err(what),
         }
     }
-    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
+    *slot.lock() = Some(result);
 }
 
 async fn read_back(scene: &Scene, members: &[usize], settle: Duration) -> Result<Audit, String> {

@@ -8,7 +8,7 @@ mod harm;
 mod life;
 mod recovery;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -20,6 +20,7 @@ use kvd_member::stores::mem::MemStores;
 use kvd_storage::datadir::MarkerFiles;
 use kvd_storage::fs::SimDisk;
 use kvd_storage::log::RaftLog;
+use parking_lot::{Mutex, MutexGuard};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -122,7 +123,7 @@ struct MachineState {
 
 impl MachineState {
     fn cut(&self) -> Option<Cut> {
-        if self.cut.lock().is_ok_and(|cut| cut.is_some()) {
+        if self.cut.lock().is_some() {
             return Some(Cut::InSync);
         }
         self.stores.is_cut().then_some(Cut::InCheckpoint)
@@ -420,7 +421,7 @@ impl Machine {
     }
 
     fn state(&self) -> MutexGuard<'_, MachineState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,12 +1,13 @@
 //! Passes the requests and answers of clients to the checkers as they happen.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_check::{
     Caller, Checker, FinalRead, Limits, Member, Nanos, OpId, Outcome, Request, Response, Summary,
     Violation, WatchId, WatchRequest,
 };
+use parking_lot::Mutex;
 
 use crate::machine::Gained;
 use crate::report::Coverage;
@@ -71,7 +72,7 @@ impl Record {
     /// A client is about to send a request.
     #[must_use]
     pub fn begin(&self, caller: Caller, request: &Request) -> OpId {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return OpId(NOBODY);
         }
@@ -84,7 +85,7 @@ impl Record {
 
     /// A client learns the outcome.
     pub fn end(&self, op: OpId, outcome: Outcome) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return;
         }
@@ -102,23 +103,23 @@ impl Record {
 
     /// Counts an event that no checker counts.
     pub fn count(&self, what: &str) {
-        self.lock().coverage.count(what);
+        self.inner.lock().coverage.count(what);
     }
 
     /// A member ended; after its restart it may know less.
     pub fn restarted(&self, member: Member) {
-        self.lock().checker.restarted(member);
+        self.inner.lock().checker.restarted(member);
     }
 
     /// The revision from which a member's witness resumes.
     #[must_use]
     pub fn witness_next(&self, member: Member) -> i64 {
-        self.lock().checker.witness_next(member)
+        self.inner.lock().checker.witness_next(member)
     }
 
     /// A witness received a response.
     pub fn witness(&self, member: Member, response: Response) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return;
         }
@@ -132,7 +133,7 @@ impl Record {
     /// A client is about to open a watch.
     #[must_use]
     pub fn watch(&self, request: &WatchRequest) -> WatchId {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return WatchId(NOBODY);
         }
@@ -147,7 +148,7 @@ impl Record {
 
     /// A watch received a response.
     pub fn watch_response(&self, watch: WatchId, response: Response) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return;
         }
@@ -161,7 +162,7 @@ impl Record {
 
     /// A watch is closed.
     pub fn watch_end(&self, watch: WatchId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if !inner.closed {
             inner.checker.watch_end(now(), watch);
         }
@@ -170,7 +171,7 @@ impl Record {
     /// A client has an open watch stream to a member, until the returned value is dropped.
     #[must_use]
     pub fn following(&self) -> Following {
-        self.lock().following += 1;
+        self.inner.lock().following += 1;
         Following(self.clone())
     }
 
@@ -178,7 +179,7 @@ impl Record {
     /// watch stream, or has not received everything. `None` if all is quiet.
     #[must_use]
     pub fn is_unquiet(&self, followers: usize) -> Option<String> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if inner.waiting > 0 {
             return Some(format!("{} calls wait for an answer", inner.waiting));
         }
@@ -190,13 +191,13 @@ impl Record {
 
     /// Stops judging: operations that begin during the final reads would have no time to end properly.
     pub fn close(&self) {
-        self.lock().closed = true;
+        self.inner.lock().closed = true;
     }
 
     /// There was no fault from this moment until now.
     pub fn healthy_since(&self, from: Duration) {
         let from = u64::try_from(from.as_nanos()).unwrap_or(u64::MAX);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let to = LATEST.with(std::cell::Cell::get);
         inner.checker.healthy(from, to);
     }
@@ -204,25 +205,25 @@ impl Record {
     /// The newest revision in any answer.
     #[must_use]
     pub fn newest(&self) -> i64 {
-        self.lock().newest
+        self.inner.lock().newest
     }
 
     /// The time that no member's clock has exceeded.
     #[must_use]
     pub fn fastest_clock(&self) -> Duration {
-        Duration::from_nanos(now() + self.lock().gained.nanos())
+        Duration::from_nanos(now() + self.inner.lock().gained.nanos())
     }
 
     /// The first violation so far.
     #[must_use]
     pub fn violation(&self) -> Option<String> {
-        self.lock().checker.violation().map(ToString::to_string)
+        self.inner.lock().checker.violation().map(ToString::to_string)
     }
 
     /// The counts.
     #[must_use]
     pub fn coverage(&self) -> Coverage {
-        self.lock().coverage.clone()
+        self.inner.lock().coverage.clone()
     }
 
     /// The run is over.
@@ -230,13 +231,9 @@ impl Record {
     /// # Errors
     /// The first violation.
     pub fn finish(&self, finals: &[FinalRead]) -> Result<Summary, Violation> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let checker = std::mem::replace(&mut inner.checker, Checker::new(Limits::usual()));
         checker.finish(LATEST.with(std::cell::Cell::get), finals)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, RecordedRun> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -245,7 +242,7 @@ pub struct Following(Record);
 
 impl Drop for Following {
     fn drop(&mut self) {
-        self.0.lock().following -= 1;
+        self.0.inner.lock().following -= 1;
     }
 }
 

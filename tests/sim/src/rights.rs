@@ -4,7 +4,9 @@
 //! store, so no clock is needed: an answer or an event from outside of this span is a violation, whichever member sent
 //! it, and however late.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The rights so far; clones refer to the same.
 #[derive(Clone, Default)]
@@ -49,43 +51,43 @@ impl Rights {
     /// The number of the next right. It counts as given from the revision of [`Rights::give`] on.
     #[must_use]
     pub fn offer(&self) -> usize {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.rights.push(Right::default());
         shared.rights.len() - 1
     }
 
     /// The tenant got a right at this revision.
     pub fn give(&self, right: usize, revision: i64) {
-        self.lock().rights[right].given = Some(revision);
+        self.shared.lock().rights[right].given = Some(revision);
     }
 
     /// A right is about to be taken back.
     pub fn leaves(&self, right: usize) {
-        self.lock().rights[right].is_leaving = true;
+        self.shared.lock().rights[right].is_leaving = true;
     }
 
     /// The tenant lost a right at this revision.
     pub fn take(&self, right: usize, revision: i64) {
-        self.lock().rights[right].taken = Some(revision);
+        self.shared.lock().rights[right].taken = Some(revision);
     }
 
     /// How many rights there were.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.lock().rights.len()
+        self.shared.lock().rights.len()
     }
 
     /// Whether the tenant surely has all these rights at this moment.
     #[must_use]
     pub fn are_held(&self, rights: &[usize]) -> bool {
-        let shared = self.lock();
+        let shared = self.shared.lock();
         let is_held = |right: &Right| right.given.is_some() && !right.is_leaving;
         rights.iter().all(|right| shared.rights.get(*right).is_some_and(is_held))
     }
 
     /// The tenant was allowed something at this revision that needs this right.
     pub fn used(&self, right: usize, revision: i64, what: impl FnOnce() -> String) {
-        self.lock().uses.push(Use { right, revision, what: what() });
+        self.shared.lock().uses.push(Use { right, revision, what: what() });
     }
 
     /// The tenant was sent a change of this key, by a member whose store was at this revision.
@@ -96,7 +98,7 @@ impl Rights {
 
     /// The tenant was denied something that was surely allowed.
     pub fn denied(&self, what: String) {
-        self.lock().denied.get_or_insert(what);
+        self.shared.lock().denied.get_or_insert(what);
     }
 
     /// Judges everything, once all changes are known.
@@ -104,7 +106,7 @@ impl Rights {
     /// # Errors
     /// The first violation.
     pub fn judge(&self) -> Result<(), String> {
-        let shared = self.lock();
+        let shared = self.shared.lock();
         if let Some(what) = &shared.denied {
             return Err(format!("the tenant was denied what it had a right to: {what}"));
         }
@@ -121,10 +123,6 @@ impl Rights {
             }
             None => Ok(()),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

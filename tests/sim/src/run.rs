@@ -1,7 +1,7 @@
 //! One run, determined by its seed: first faults, then time without faults, then the final checks.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use kvd_check::Limits;
@@ -404,7 +404,7 @@ impl World<'_> {
             scene.stop.fetch_or(now_ms >= healed_ms + HEALTHY_MS, Ordering::Relaxed);
             let is_due = self.progress.as_ref().is_some_and(|it| it.is_past_recovery(now_ms));
             scene.recovered.fetch_or(is_due && !scene.goes_on(), Ordering::Relaxed);
-            if let Some(result) = slot.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            if let Some(result) = slot.lock().take() {
                 let audit = result?;
                 if audit.converged_after > Duration::from_millis(converged_ms) {
                     return Err(format!("converged only after {:?}", audit.converged_after));

@@ -3,8 +3,8 @@
 //! The ledger has the outcome of each write. A write's revision must be above every revision acknowledged before it
 //! began, and a linearizable read must see everything acknowledged before it began. No key is written twice.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use anyhow::{anyhow, bail};
 use kvd_client::proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use kvd_client::{Client, Error, Options};
 use kvd_kit::wait::TIMEOUT;
+use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
@@ -154,9 +155,8 @@ impl Load {
     pub fn wait_acknowledged(&self, more: u64) -> anyhow::Result<()> {
         let goal = self.acknowledged() + more;
         let is_short = |it: &mut Progress| (it.acknowledged.len() as u64) < goal;
-        let waited =
-            self.shared.acknowledged.wait_timeout_while(self.shared.lock(), TIMEOUT, is_short);
-        let (mut progress, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.shared.progress.lock();
+        self.shared.acknowledged.wait_while_for(&mut progress, is_short, TIMEOUT);
         if is_short(&mut progress) {
             bail!("{} of {goal} writes acknowledged, then no more", progress.acknowledged.len());
         }
@@ -165,12 +165,12 @@ impl Load {
 
     /// How many writes were acknowledged up to now.
     pub fn acknowledged(&self) -> u64 {
-        self.shared.lock().acknowledged.len() as u64
+        self.shared.progress.lock().acknowledged.len() as u64
     }
 
     /// The longest time between two acknowledged writes since then, or since the last one.
     pub fn gap(&self, since: Instant) -> Duration {
-        let times = &self.shared.lock().acknowledged;
+        let times = &self.shared.progress.lock().acknowledged;
         let (earlier, later) = times.split_at(times.partition_point(|at| *at < since));
         let first = earlier.last().copied().unwrap_or(since);
         let ends = later.iter().copied().chain([Instant::now()]);
@@ -182,19 +182,19 @@ impl Load {
     /// All calls that were in flight at any time since then.
     pub fn calls(&self, since: Instant) -> Vec<Call> {
         let is_late = |call: &&Call| call.ended.as_ref().is_none_or(|(ended, _)| *ended >= since);
-        self.shared.lock().calls.iter().filter(is_late).cloned().collect()
+        self.shared.progress.lock().calls.iter().filter(is_late).cloned().collect()
     }
 
     /// Stops and returns the outcomes of the writes; fails if an answer was wrong.
     pub fn stop(mut self) -> anyhow::Result<Ledger> {
         self.join()?;
-        Ok(std::mem::take(&mut self.shared.lock().ledger))
+        Ok(std::mem::take(&mut self.shared.progress.lock().ledger))
     }
 
     /// The same, but it also fails if any call did.
     pub fn stop_without_failures(mut self) -> anyhow::Result<Ledger> {
         self.join()?;
-        let mut progress = self.shared.lock();
+        let mut progress = self.shared.progress.lock();
         let has_failed = |call: &&Call| !matches!(call.ended, Some((_, End::Success(_))));
         let failed: Vec<&Call> = progress.calls.iter().filter(has_failed).collect();
         if !failed.is_empty() {
@@ -208,7 +208,7 @@ impl Load {
         if let Some(thread) = self.thread.take() {
             thread.join().map_err(|_| anyhow!("the load panicked"))??;
         }
-        let wrong = &self.shared.lock().wrong;
+        let wrong = &self.shared.progress.lock().wrong;
         if !wrong.is_empty() {
             bail!("wrong answers: {wrong:#?}");
         }
@@ -257,7 +257,7 @@ async fn run(shared: Arc<Shared>, options: Options, number: usize) -> anyhow::Re
             Err(error) if error.outcome_is_unknown() => End::Unknown(error.to_string()),
             Err(error) => End::Failure(error.to_string()),
         };
-        shared.lock().calls[at].ended = Some((Instant::now(), end));
+        shared.progress.lock().calls[at].ended = Some((Instant::now(), end));
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
@@ -266,13 +266,9 @@ async fn run(shared: Arc<Shared>, options: Options, number: usize) -> anyhow::Re
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes a call; returns its position.
     fn begin(&self, call: Call) -> usize {
-        let calls = &mut self.lock().calls;
+        let calls = &mut self.progress.lock().calls;
         calls.push(call);
         calls.len() - 1
     }
@@ -287,7 +283,7 @@ impl Shared {
         let value = Ledger::value_of(&key, self.shape.value_bytes);
         let floor = self.floor.load(Ordering::Relaxed);
         let answer = client.put(key.clone(), value).await.map(|it| it.header.unwrap_or_default());
-        let mut progress = self.lock();
+        let mut progress = self.progress.lock();
         let fate = match &answer {
             Ok(ResponseHeader { revision, .. }) => {
                 if *revision <= floor {
@@ -330,7 +326,7 @@ impl Shared {
             let wrong = format!(
                 "a read of {key} at revision {revision} found {found} keys when {floor} had been told"
             );
-            self.lock().wrong.push(wrong);
+            self.progress.lock().wrong.push(wrong);
         }
         Ok(header)
     }

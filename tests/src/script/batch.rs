@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
 
 use kvd_kit::cluster::Program;
 use kvd_kit::settings;
+use parking_lot::Mutex;
 
 use crate::script::transcript::Transcript;
 
@@ -38,7 +38,7 @@ fn each(check: &Check<'_>) -> anyhow::Result<()> {
         while let Some(transcript) = transcripts.get(next.fetch_add(1, Ordering::Relaxed)) {
             let found = check(transcript).unwrap_or_else(|error| Some(format!("{error:#}\n")));
             if let Some(found) = found {
-                let mut failures = failures.lock().expect("no other worker panics holding it");
+                let mut failures = failures.lock();
                 failures.insert(&transcript.name, found);
             }
         }
@@ -48,7 +48,7 @@ fn each(check: &Check<'_>) -> anyhow::Result<()> {
             scope.spawn(work);
         }
     });
-    let failures = failures.into_inner().expect("no worker panicked, or the scope had");
+    let failures = failures.into_inner();
     let mut report = String::new();
     for (name, found) in &failures {
         write!(report, "\n{name}\n{found}  repeat with KVD_ONLY={name}\n")?;

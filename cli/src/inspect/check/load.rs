@@ -1,11 +1,12 @@
 //! Writes by many clients at once, and the figures about them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -106,7 +107,7 @@ impl Load {
                     let sent = Instant::now();
                     let value = Bytes::from(vec![0; load.value_bytes]);
                     let result = client.put(load.key(number), value).await;
-                    let mut figures = figures.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut figures = figures.lock();
                     match result {
                         Ok(_) => figures.note(sent.elapsed().as_secs_f64()),
                         Err(error) => {
@@ -117,7 +118,7 @@ impl Load {
             });
         }
         writers.join_all().await;
-        let figures = figures.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let figures = figures.lock().clone();
         Ok(Figures { took: begun.elapsed(), ..figures })
     }
 

@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kvd_client::proto::migration::{self, ImportRequest};
 use kvd_client::{Error, EtcdError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::time::{Instant, sleep};
 
@@ -205,7 +205,7 @@ impl<'a> Leases<'a> {
     /// Revokes some of the leases that the old cluster has ended up to this revision, and returns whether more are left.
     pub(super) async fn revoke_ended(&self, copied: i64) -> Result<bool, Failure> {
         let due = std::iter::from_fn(|| {
-            let mut ended = lock(&self.ended);
+            let mut ended = self.ended.lock();
             ended.front().filter(|(revision, _)| *revision <= copied)?;
             ended.pop_front()
         });
@@ -227,7 +227,7 @@ impl<'a> Leases<'a> {
             let alive = ask(self.old, ids).await?;
             for id in ids.iter().filter(|id| !alive.contains_key(id)) {
                 self.known().entry(*id).and_modify(|lease| lease.is_ended = true);
-                lock(&self.ended).push_back((revision, *id));
+                self.ended.lock().push_back((revision, *id));
             }
         }
         Ok(())
@@ -367,12 +367,8 @@ impl<'a> Leases<'a> {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<i64, Lease>> {
-        lock(&self.known)
+        self.known.lock()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Repeats a pass over all leases. The pause grows with its duration, so that a cluster with very many leases has time

@@ -30,7 +30,7 @@ async fn contend(
     for _ in 0..ROUNDS {
         let held = Mutex::new(name).lock(&session).await?;
         ensure!(!busy.swap(true, Ordering::SeqCst), "two hold the lock");
-        tokens.lock().expect("nobody panicked").push(held.token());
+        tokens.lock().push(held.token());
         let count = client.get("count").await?.map_or(Ok(0), |kv| parse(&kv.value))?;
         let write = held.guard(Txn::new().then(Op::put("count", (count + 1).to_string())));
         ensure!(client.commit(write).await?.succeeded, "the lock is held");
@@ -59,7 +59,7 @@ async fn eight_contenders_exclude_each_other_in_the_order_of_their_tokens() -> R
         }
         let count = client.get("count").await?.context("it was counted")?;
         assert_eq!(parse(&count.value)?, 8 * ROUNDS);
-        let tokens = tokens.lock().expect("nobody panicked").clone();
+        let tokens = tokens.lock().clone();
         assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
         assert_eq!(keys(client, "lock/").await?, Vec::<String>::new());
         Ok(())

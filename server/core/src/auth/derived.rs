@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::rights::Rights;
 
@@ -47,7 +49,7 @@ struct Kept {
 impl Unions {
     /// The union of this user. `calculate` runs without the lock, so other users do not wait for it.
     pub(super) fn of(&self, user: &str, calculate: impl FnOnce() -> Rights) -> Arc<Rights> {
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.0.lock();
         if let Some(rights) = lock().by_user.get(user) {
             return Arc::clone(rights);
         }

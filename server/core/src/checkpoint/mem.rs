@@ -4,9 +4,9 @@
 //! For tests and the simulator. It keeps the contract of [`CheckpointStore`], but stores nothing on disk.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use crate::mutants::{Mutant, active};
@@ -53,41 +53,37 @@ impl MemStore {
 
     /// A store with the content that this one would have after a power cut now.
     pub fn crash(&self) -> Self {
-        let committed = self.lock().committed.clone();
+        let committed = self.device.lock().committed.clone();
         Self { device: Mutex::new(Device { committed, ..Device::default() }) }
     }
 
     /// The last checkpoint that this store was told to hurry.
     pub fn hurried(&self) -> Option<u64> {
-        self.lock().hurried
+        self.device.lock().hurried
     }
 
     /// Makes the next commit fail in this way.
     pub fn fail_next(&self, fault: Fault) {
-        self.lock().fault = Some(fault);
+        self.device.lock().fault = Some(fault);
     }
 
     /// Cancels [`MemStore::fail_next`].
     pub fn heal(&self) {
-        self.lock().fault = None;
+        self.device.lock().fault = None;
     }
 
     /// Whether the power failed in the middle of a commit ([`Fault::BeforeMeta`]).
     pub fn is_cut(&self) -> bool {
-        self.lock().unfinished.is_some()
+        self.device.lock().unfinished.is_some()
     }
 
     /// Number of commits that became durable since the store was created.
     pub fn commits(&self) -> u64 {
-        self.lock().commits
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Device> {
-        self.device.lock().unwrap_or_else(PoisonError::into_inner)
+        self.device.lock().commits
     }
 
     fn running(&self) -> Result<MutexGuard<'_, Device>, StoreError> {
-        let device = self.lock();
+        let device = self.device.lock();
         match device.unfinished {
             Some(_) => Err(StoreError::Failed("the power is off".to_owned())),
             None => Ok(device),
@@ -145,7 +141,7 @@ impl CheckpointStore for MemStore {
     }
 
     fn hurry(&self, sequence: u64) {
-        self.lock().hurried = Some(sequence);
+        self.device.lock().hurried = Some(sequence);
     }
 
     fn size_bytes(&self) -> Result<u64, StoreError> {

@@ -25,7 +25,9 @@ mod several;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::cache::BlockCache;
 pub(crate) use self::damage::DamagedBlock;
@@ -277,7 +279,7 @@ impl History {
 
     /// Whether [`Self::push`] would not have to wait at this moment.
     pub(crate) fn is_unlocked(&self) -> bool {
-        self.parts.try_write().is_ok()
+        self.parts.try_write().is_some()
     }
 
     fn load(&self, id: BlockId, access: Access) -> Result<Option<Arc<Block>>, ReadError> {
@@ -329,15 +331,15 @@ impl History {
     }
 
     fn parts(&self) -> RwLockReadGuard<'_, Parts> {
-        self.parts.read().unwrap_or_else(PoisonError::into_inner)
+        self.parts.read()
     }
 
     fn parts_mut(&self) -> RwLockWriteGuard<'_, Parts> {
-        self.parts.write().unwrap_or_else(PoisonError::into_inner)
+        self.parts.write()
     }
 
-    fn cache(&self) -> std::sync::MutexGuard<'_, BlockCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> parking_lot::MutexGuard<'_, BlockCache> {
+        self.cache.lock()
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) mod tree;
 pub mod txn;
 pub(crate) mod write;
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use self::block::LargeBlock;
 use self::history::History;
@@ -57,19 +57,18 @@ impl Shared {
         Self { keys: RwLock::default(), history }
     }
 
-    /// Ignores poisoning: a panic while the lock is held ends the process anyway.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Keys> {
-        self.keys.read().unwrap_or_else(PoisonError::into_inner)
+        self.keys.read()
     }
 
     /// Whether a write would not have to wait at this moment.
     pub(crate) fn is_unlocked(&self) -> bool {
-        let keys = self.keys.try_write().is_ok();
+        let keys = self.keys.try_write().is_some();
         keys && self.history.is_unlocked()
     }
 
     /// Hold it only for short: readers wait meanwhile.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Keys> {
-        self.keys.write().unwrap_or_else(PoisonError::into_inner)
+        self.keys.write()
     }
 }

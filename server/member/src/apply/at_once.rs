@@ -22,7 +22,7 @@ impl Applier {
         if entries.len() <= APPLY_AT_ONCE_ENTRIES_MAX
             && let Ok(_permit) = self.at_once.try_acquire()
             && let Some(worker) = self.worker.upgrade()
-            && let Ok(mut worker) = worker.try_lock()
+            && let Some(mut worker) = worker.try_lock()
             && !worker.void
         {
             worker.apply_while(entries, State::is_quick).map_err(|error| worker.end(error))?;

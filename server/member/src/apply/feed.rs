@@ -5,12 +5,13 @@
 //! never holds up the applier.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_core::event::Event;
 use kvd_core::ids::Revision;
 use kvd_core::view::View;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -102,7 +103,7 @@ impl Feed {
     /// Adds applied changes. Never waits: if they do not fit, they are dropped, and so is everything queued before
     /// them.
     pub(crate) fn push(&self, revision: Revision, changes: Option<Changes>) {
-        let mut queue = self.lock();
+        let mut queue = self.shared.queue.lock();
         let bytes = changes.as_ref().map_or(0, |changes| changes.bytes);
         // A slice holds a View, so it must not stay queued until there is a watcher again.
         let is_held = changes.is_some();
@@ -136,14 +137,10 @@ impl Feed {
     }
 
     fn take(&self) -> Option<Slice> {
-        let mut queue = self.lock();
+        let mut queue = self.shared.queue.lock();
         let slice = queue.slices.pop_front()?;
         queue.bytes -= slice.changes.as_ref().map_or(0, |changes| changes.bytes);
         Some(slice)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -177,7 +174,7 @@ mod tests {
         assert!(gap.changes.is_none() && gap.revision == Revision(3));
         let after = feed.next().await;
         assert!(after.changes.is_some() && after.revision == Revision(4));
-        assert_eq!(feed.lock().bytes, 0);
+        assert_eq!(feed.shared.queue.lock().bytes, 0);
     }
 
     #[tokio::test]

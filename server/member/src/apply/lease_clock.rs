@@ -4,7 +4,7 @@
 //! here before they are visible: once a caller sees a View, the clock has followed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::ids::LeaseId;
@@ -12,6 +12,7 @@ use kvd_core::lease::deadlines::{Deadlines, Left, Overdue, Standing};
 use kvd_core::lease::table::LeaseChange;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::View;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -60,7 +61,7 @@ impl LeaseClock {
     pub(crate) fn load(&self, view: &View) {
         let leases = if active(Mutant::LeasesNotLoaded) { Vec::new() } else { view.leases() };
         let now = self.now().0;
-        let mut counted = self.lock();
+        let mut counted = self.inner.counted.lock();
         counted.deadlines.load(leases, now);
         // Waiting callers are woken to look again.
         let waiting = std::mem::take(&mut counted.waiting);
@@ -75,7 +76,7 @@ impl LeaseClock {
             return;
         }
         let now = self.now().0;
-        let mut counted = self.lock();
+        let mut counted = self.inner.counted.lock();
         let before = counted.deadlines.next();
         for (change, proposed_here) in changes {
             counted.deadlines.follow(change, now, proposed_here);
@@ -98,7 +99,7 @@ impl LeaseClock {
 
     /// When the next lease is to be ended.
     pub(crate) fn next(&self) -> Option<Instant> {
-        let next = self.lock().deadlines.next()?;
+        let next = self.inner.counted.lock().deadlines.next()?;
         let next = if active(Mutant::LeaseByWallClock) { next * 2 / 3 } else { next };
         self.inner.origin.checked_add(next)
     }
@@ -106,7 +107,7 @@ impl LeaseClock {
     /// See [`Deadlines::forgive`].
     pub(crate) fn forgive(&self, without_leader: Duration) {
         let now = self.now().0;
-        let mut counted = self.lock();
+        let mut counted = self.inner.counted.lock();
         counted.deadlines.forgive(without_leader, now);
         // Callers that wait for an overdue lease look again: it may live.
         counted.waiting.clear();
@@ -114,7 +115,7 @@ impl LeaseClock {
 
     /// See [`Deadlines::allow_for_unlogged`]. The View has all entries of earlier leaders.
     pub(crate) fn allow_for_unlogged(&self, age: Duration, view: &View) {
-        let (now, mut counted) = (self.now().0, self.lock());
+        let (now, mut counted) = (self.now().0, self.inner.counted.lock());
         if counted.deadlines.allow_for_unlogged(age, now, |id| noted(view, id)) {
             counted.waiting.clear();
         }
@@ -123,12 +124,12 @@ impl LeaseClock {
     /// See [`Deadlines::renew_unlogged`].
     pub(crate) fn renew_unlogged(&self, id: LeaseId) -> Option<i64> {
         let now = self.now().0;
-        self.lock().deadlines.renew_unlogged(id, now)
+        self.inner.counted.lock().deadlines.renew_unlogged(id, now)
     }
 
     /// See [`Deadlines::set_noting`].
     pub(crate) fn set_noting(&self, ids: &[LeaseId]) {
-        self.lock().deadlines.set_noting(ids);
+        self.inner.counted.lock().deadlines.set_noting(ids);
     }
 
     /// Returns when a lease may have to be ended sooner than [`LeaseClock::next`] said. For one task only.
@@ -139,29 +140,29 @@ impl LeaseClock {
     /// See [`Deadlines::take_overdue`].
     pub(crate) fn take_overdue(&self, max: usize) -> Vec<Overdue> {
         let now = self.now().0;
-        self.lock().deadlines.take_overdue(now, max)
+        self.inner.counted.lock().deadlines.take_overdue(now, max)
     }
 
     /// The standing of a lease for a renewal that arrived at that moment.
     pub(crate) fn standing(&self, id: LeaseId, arrived: Moment) -> Standing {
         let now = self.now().0;
-        self.lock().deadlines.standing(id, arrived.0, now)
+        self.inner.counted.lock().deadlines.standing(id, arrived.0, now)
     }
 
     /// See [`Deadlines::renew_fresh`].
     pub(crate) fn renew_fresh(&self, id: LeaseId, arrived: Moment) -> Option<i64> {
         let now = self.now().0;
-        self.lock().deadlines.renew_fresh(id, arrived.0, now)
+        self.inner.counted.lock().deadlines.renew_fresh(id, arrived.0, now)
     }
 
     /// See [`Deadlines::begin_renewal`].
     pub(crate) fn begin_renewal(&self, id: LeaseId, now: Moment) -> bool {
-        self.lock().deadlines.begin_renewal(id, now.0)
+        self.inner.counted.lock().deadlines.begin_renewal(id, now.0)
     }
 
     /// See [`Deadlines::end_renewal`].
     pub(crate) fn end_renewals(&self, ids: &[LeaseId], committed: Option<Moment>) {
-        let mut counted = self.lock();
+        let mut counted = self.inner.counted.lock();
         for id in ids {
             counted.deadlines.end_renewal(*id, committed.map(|moment| moment.0));
         }
@@ -173,13 +174,13 @@ impl LeaseClock {
     /// The time that a lease has left; `None` if there is no such lease.
     pub(crate) fn left(&self, id: LeaseId) -> Option<Left> {
         let now = self.now().0;
-        self.lock().deadlines.left(id, now)
+        self.inner.counted.lock().deadlines.left(id, now)
     }
 
     /// The time left of the leases after this one, by id; one page at most.
     pub(crate) fn page(&self, behind: Option<LeaseId>) -> Vec<Left> {
         let now = self.now().0;
-        self.lock().deadlines.page(behind, LEASE_PAGE, now)
+        self.inner.counted.lock().deadlines.page(behind, LEASE_PAGE, now)
     }
 
     /// All leases, those with the least time left first, as in etcd.
@@ -200,7 +201,7 @@ impl LeaseClock {
     pub(crate) async fn ended(&self, id: LeaseId) {
         let ended = {
             let now = self.now().0;
-            let mut counted = self.lock();
+            let mut counted = self.inner.counted.lock();
             // It may have been renewed since it was found overdue.
             if counted.deadlines.left(id, now).is_none_or(|left| left.left_ms > 0) {
                 return;
@@ -213,11 +214,6 @@ impl LeaseClock {
         };
         // Nothing is ever sent: the sender is dropped with the lease.
         let _gone = ended.await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counted> {
-        // A panic aborts the process, so the lock is never seen poisoned.
-        self.inner.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -18,7 +18,7 @@ mod rhythm;
 pub(crate) mod state_samples;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kvd_core::checkpoint::{Checkpoint, Meta};
@@ -35,6 +35,7 @@ use kvd_core::view::{Converted, Hole, ReadError, Sparse};
 use kvd_storage::space::SpaceWatch;
 use kvd_telemetry::metrics::ApplyMeters;
 use kvd_telemetry::traces::Traces;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 

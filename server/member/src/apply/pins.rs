@@ -1,10 +1,11 @@
 //! Whether physical compaction is under way, and how long it has waited for a reader: one that still uses old data
 //! keeps compaction from freeing it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::ids::Revision;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -68,7 +69,7 @@ impl Pins {
 
     fn lock(&self) -> MutexGuard<'_, Option<Wait>> {
         // A panic aborts the process; either way the content is whole.
-        self.wait.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wait.lock()
     }
 }
 

@@ -1,11 +1,12 @@
 //! The newest View, and the callers that wait for a later one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::view::View;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The applied state that readers may see; clones share it.
@@ -61,24 +62,24 @@ impl Published {
 
     /// The newest View.
     pub(crate) fn view(&self) -> View {
-        self.lock().view.clone()
+        self.inner.lock().view.clone()
     }
 
     /// The entry that the newest View ends with.
     pub(crate) fn at(&self) -> LogId {
-        self.lock().view.at()
+        self.inner.lock().view.at()
     }
 
     /// Index of the newest View.
     pub(crate) fn applied(&self) -> Index {
-        self.lock().view.at().index
+        self.inner.lock().view.at().index
     }
 
     /// Returns a View at this index or later, once there is one.
     pub(crate) async fn at_least(&self, index: Index) -> View {
         loop {
             let visible = {
-                let mut inner = self.lock();
+                let mut inner = self.inner.lock();
                 if inner.view.at().index >= index {
                     return inner.view.clone();
                 }
@@ -97,7 +98,7 @@ impl Published {
     }
 
     pub(super) fn publish(&self, view: View) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let index = view.at().index;
         let is_in_order = index >= inner.view.at().index || active(Mutant::EventBeforeApply);
         assert!(is_in_order, "the View at {index} follows the one at {}", inner.view.at());
@@ -110,10 +111,5 @@ impl Published {
         for waiter in woken.into_values().flatten() {
             let _gone = waiter.send(());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ViewAndWaiters> {
-        // A panic aborts the process, so the lock is never seen poisoned; either way the content is whole.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,11 +6,12 @@
 //! of them did to its checkpoints, snapshots and compactions meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::ids::{Index, Revision};
 use kvd_core::state::State;
 use kvd_core::view::{StateHash, View};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::STATE_SAMPLES_KEPT;
 
@@ -104,6 +105,6 @@ impl Samples {
 
     fn lock(&self) -> MutexGuard<'_, Kept> {
         // A panic aborts the process; either way the content is whole.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 }

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Demand, Flow, Queue, Ticket};
 
@@ -113,7 +115,7 @@ impl Semaphore {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // A panic aborts the process, so the content is always whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,11 +1,10 @@
 //! Lets requests go on in a fair order, while their [`Window`] has room.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use kvd_core::limits::TXN_WORK_MAX;
 use kvd_proto::peer::Writers;
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::lightest::Lightest;
@@ -106,7 +105,7 @@ impl Throttle {
 
     fn control(&self) -> MutexGuard<'_, Control> {
         // A panic aborts the process, so the content is always whole.
-        self.control.lock().unwrap_or_else(PoisonError::into_inner)
+        self.control.lock()
     }
 }
 

@@ -5,13 +5,14 @@
 //! An idle member measures nothing: a disk that no request waits for harms no client.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_proto::peer::{HealthReport, Space};
 use kvd_storage::log::Activity;
 use kvd_storage::space::{Level, SpaceWatch};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::limits::{SYNC_SAMPLE_BYTES_MAX, SYNC_SAMPLES};
@@ -47,7 +48,7 @@ impl Stopwatch {
     }
 
     fn begun(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -99,7 +100,7 @@ impl DiskWatch {
         match activity {
             Activity::Begins => self.log.start(),
             Activity::Synced { bytes } => {
-                let (took, mut past) = (self.log_stalled(), self.past());
+                let (took, mut past) = (self.log_stalled(), self.past.lock());
                 past.synced_at = Some(Instant::now());
                 if bytes <= SYNC_SAMPLE_BYTES_MAX {
                     if past.syncs.len() == SYNC_SAMPLES {
@@ -111,7 +112,7 @@ impl DiskWatch {
             Activity::Ends { is_starved } => {
                 let took = self.log_stalled();
                 if took >= self.remembered() {
-                    self.past().longest = Some((took, Instant::now()));
+                    self.past.lock().longest = Some((took, Instant::now()));
                 }
                 self.log.stop();
                 self.is_log_starved.store(is_starved, Ordering::Relaxed);
@@ -121,7 +122,7 @@ impl DiskWatch {
 
     /// Whether the log was written lately.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.past().synced_at.is_some_and(|at| at.elapsed() < 2 * self.timing.hiccup())
+        self.past.lock().synced_at.is_some_and(|at| at.elapsed() < 2 * self.timing.hiccup())
     }
 
     pub(super) fn read(&self) -> DiskHealth {
@@ -130,7 +131,7 @@ impl DiskWatch {
         let applying = self.running(&self.applying).min(probed.max(self.running(&self.checkpoint)));
         let state = applying.max(probed.saturating_sub(self.timing.election));
         let stalled = self.log_stalled().max(state);
-        let mut syncs = Vec::from(self.past().syncs.clone());
+        let mut syncs = Vec::from(self.past.lock().syncs.clone());
         syncs.sort_unstable();
         let has_median = syncs.len() > SYNC_SAMPLES / 2 && self.is_in_use();
         DiskHealth {
@@ -159,7 +160,7 @@ impl DiskWatch {
     /// longer memory, a member that is ready again would still excuse the stall of another one.
     fn remembered(&self) -> Duration {
         let memory = self.timing.election + self.timing.tick();
-        let recent = self.past().longest.filter(|(_, at)| at.elapsed() < memory);
+        let recent = self.past.lock().longest.filter(|(_, at)| at.elapsed() < memory);
         recent.map_or(Duration::ZERO, |(took, _)| took)
     }
 
@@ -167,10 +168,6 @@ impl DiskWatch {
     pub(crate) fn space(&self) -> Level {
         let is_starved = self.is_log_starved.load(Ordering::Relaxed);
         if is_starved { Level::Critical } else { self.volume.room().level }
-    }
-
-    fn past(&self) -> MutexGuard<'_, Past> {
-        self.past.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -31,7 +31,7 @@ mod renewals;
 mod to_leader;
 mod unapplied;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,6 +43,7 @@ use kvd_core::view::View;
 use kvd_proto::peer;
 use kvd_proto::peer::lease_time_to_live_reply::Result as Lookup;
 use kvd_storage::log::RaftLog;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -318,7 +319,7 @@ impl Leases {
         let view = applied.ok_or(Unavailable::TimeoutApplied)?;
         let Some(age) = parts.unlogged.settle(leadership).await else { return Ok(None) };
         parts.clock.allow_for_unlogged(age, &view);
-        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut confirmed = self.confirmed.lock();
         if confirmed.as_ref().is_none_or(|(known, _)| *known != leadership) {
             *confirmed = Some((leadership, Unapplied::default()));
         }
@@ -333,7 +334,7 @@ impl Leases {
         id: LeaseId,
         up_to: Index,
     ) -> Option<View> {
-        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut confirmed = self.confirmed.lock();
         let (_, unapplied) = confirmed.as_mut().filter(|(known, _)| *known == leadership)?;
         let view = self.parts.published.view();
         unapplied.spares(&self.parts.log, id, (view.at().index, up_to))?.then_some(view)

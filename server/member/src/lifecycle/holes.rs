@@ -23,12 +23,13 @@
 //!
 //! A member that waits serves the entries that it can read, so members with different holes complete each other.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_proto::peer::{FetchEntriesReply, FetchEntriesRequest};
 use kvd_storage::log::{Link, LogEntry, Remains};
+use parking_lot::MutexGuard;
 
 use super::facts::{Holes, Members};
 use crate::peer::pool::{Lane, Peers};
@@ -114,5 +115,5 @@ fn links(reply: FetchEntriesReply) -> Vec<Link> {
 }
 
 fn lock(remains: &SharedRemains) -> MutexGuard<'_, Remains> {
-    remains.lock().unwrap_or_else(PoisonError::into_inner)
+    remains.lock()
 }

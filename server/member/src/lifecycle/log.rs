@@ -2,14 +2,15 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 
 use kvd_core::codec::Format;
 use kvd_core::ids::{LogId, MemberId};
 use kvd_core::state::State;
 use kvd_storage::datadir::{DataDir, FoundLog};
 use kvd_storage::log::{LogError, OnDurable, RaftLog, StoredVote};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::error::{Loss, StartError};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind::StorageFull;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use kvd_core::checkpoint::CheckpointStore as _;
@@ -12,6 +12,7 @@ use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDirError, Marker};
 use kvd_storage::log::{RaftLog, Remains};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::error::{Lack, StartError};

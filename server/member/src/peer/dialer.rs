@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvd_config::{Scheme, Url};
 use kvd_net::listen::HandshakeThread;
 use kvd_net::transport::{BoxIo, Net, connect_unix};
 use kvd_tls::Connector;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -154,7 +155,7 @@ impl Dialer {
     }
 
     fn name(&self, host: &str) -> watch::Sender<Name> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         names.entry(host.to_owned()).or_default().clone()
     }
 

@@ -5,7 +5,7 @@
 
 use std::error::Error as _;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -14,6 +14,7 @@ use kvd_net::transport::BoxIo;
 use kvd_proto::peer::peer_client::PeerClient;
 use kvd_proto::peer::{HelloReply, HelloRequest};
 use kvd_telemetry::metrics::PeerMeters;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};

@@ -4,11 +4,11 @@
 //! learn whether a member runs, how far away it is, or how it regards this one.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::ids::MemberId;
 use kvd_proto::peer::Report;
+use parking_lot::MutexGuard;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
@@ -56,7 +56,7 @@ pub(crate) enum Standing {
 impl Peers {
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
         // A panic aborts the process; either way the content is whole.
-        self.inner.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.table.lock()
     }
 
     /// The limits for steps with all members: those for the farthest one whose distance is known.

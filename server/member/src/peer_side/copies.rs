@@ -1,12 +1,13 @@
 //! Sends single records and entries to a member whose own copies are damaged or gone.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::ids::{ChangeId, Index, LogId, Revision};
 use kvd_core::limits::BLOCK_RECORDS_MAX;
 use kvd_core::view::{PeerCopy, View};
 use kvd_proto::peer::{self, record_copy};
 use kvd_storage::log::{Link, LogError, Remains};
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::{PeerSide, starting};
@@ -28,7 +29,7 @@ impl PeerSide {
     /// Lets the other members fetch the records of a state that this one does not run on. They may need these to send it
     /// a whole state.
     pub(crate) fn serve_interim(&self, view: Option<View>) {
-        *self.interim.lock().unwrap_or_else(PoisonError::into_inner) = view;
+        *self.interim.lock() = view;
     }
 
     /// This member's copies of some records.
@@ -36,7 +37,7 @@ impl PeerSide {
         &self,
         request: peer::FetchRecordsRequest,
     ) -> Result<peer::FetchRecordsReply, Status> {
-        let interim = || self.interim.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let interim = || self.interim.lock().clone();
         let view = self.state.get().map(|state| state.published().view()).or_else(interim);
         let view = view.ok_or_else(starting)?;
         if request.changes.len() > BLOCK_RECORDS_MAX {
@@ -92,7 +93,7 @@ impl PeerSide {
         let link = move |id: LogId| -> Result<Option<Link>, LogError> {
             match (&log, &remains) {
                 (Some(log), _) => log.link(id),
-                (_, Some(it)) => it.lock().unwrap_or_else(PoisonError::into_inner).link(id),
+                (_, Some(it)) => it.lock().link(id),
                 (None, None) => Ok(None),
             }
         };

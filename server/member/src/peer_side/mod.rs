@@ -7,7 +7,7 @@ mod fork;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Once, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use futures_util::Stream;
@@ -21,6 +21,7 @@ use kvd_proto::peer;
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::{Level, Measured, owed};
 use kvd_telemetry::metrics::{PeerMeters, Traffic};
+use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 

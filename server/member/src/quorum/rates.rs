@@ -5,11 +5,11 @@
 //! with full ones.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use kvd_core::command::Proposal;
 use kvd_core::ids::QuotaId;
 use kvd_core::view::View;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::refusals::Refusals;
@@ -37,7 +37,7 @@ impl Rates {
             return true;
         }
         let writes = quotas.writes(view.auth(), proposal);
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.buckets.lock();
         let taken = buckets.take(&writes, |id| quotas.limits(id).rate, Instant::now());
         if let Err(id) = taken {
             self.refusals.count(quotas, id, |refused| refused.rate += 1);

@@ -1,9 +1,10 @@
 //! The last two durable checkpoints of this member, and ways to wait for the next.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::checkpoint::Meta;
 use kvd_core::ids::{Index, LogId, Revision};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::apply::{Applier, ApplyError};
@@ -165,7 +166,7 @@ impl Checkpoints {
 
     fn lock(&self) -> MutexGuard<'_, Marks> {
         // A panic aborts the process; either way the content is whole.
-        self.inner.marks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.marks.lock()
     }
 }
 

@@ -3,13 +3,13 @@
 //!
 //! Time only decides when a leader is replaced. No read and no write relies on it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvd_core::ids::{Index, MemberId, Term};
 use kvd_proto::peer::Ballot;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -92,7 +92,7 @@ impl Leads {
     /// Notes a leader's message, or a vote for a candidate. Those of an older leader change nothing: they may be noted
     /// after the newer one, because their responses wait for this member's disk.
     pub(super) fn note(&self, sign: fn(Leadership) -> Lead, leadership: Leadership) {
-        let (mut heard, lead) = (lock(&self.heard), sign(leadership));
+        let (mut heard, lead) = (self.heard.lock(), sign(leadership));
         if heard.is_none_or(|(known, last, _)| (last, known.known()) <= (leadership, lead.known()))
         {
             *heard = Some((lead, leadership, Instant::now()));
@@ -114,7 +114,7 @@ impl Raft {
             drop(metrics.borrow_and_update());
             let (lead, next) = self.look(&mut beats);
             if self.lead().known().is_some() {
-                *lock(&self.leads.led_at) = Some(Instant::now());
+                *self.leads.led_at.lock() = Some(Instant::now());
             }
             self.leads.lead.send_if_modified(|known| std::mem::replace(known, lead) != lead);
             // A follower's roles change with each message of its leader.
@@ -144,7 +144,7 @@ impl Raft {
 
     /// The present lead, and when to look again.
     fn look(&self, beats: &mut Option<Beats>) -> (Lead, Instant) {
-        let (now, heard) = (Instant::now(), *lock(&self.leads.heard));
+        let (now, heard) = (Instant::now(), *self.leads.heard.lock());
         let metrics = self.inner.metrics();
         let (own, acknowledged) = {
             let metrics = metrics.borrow_watched();
@@ -186,7 +186,7 @@ impl Raft {
     fn follow(&self, sign: Lead, its: Leadership, at: Instant, before: Lead) -> (Lead, Duration) {
         // A new process of that member does not lead, and the old one's last messages may arrive after its end.
         if self.peers.is_gone(its.leader) {
-            *lock(&self.leads.heard) = Some((Lead::Gone(its), its, at));
+            *self.leads.heard.lock() = Some((Lead::Gone(its), its, at));
             return (
                 if before == Lead::Lost(its) { before } else { Lead::Gone(its) },
                 Duration::ZERO,
@@ -242,11 +242,7 @@ impl Raft {
 
     /// For how long this member has known no leader.
     pub(crate) fn without_leader(&self) -> Option<Duration> {
-        let since = lock(&self.leads.led_at).unwrap_or(self.started);
+        let since = self.leads.led_at.lock().unwrap_or(self.started);
         self.leader().is_none().then(|| since.elapsed())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

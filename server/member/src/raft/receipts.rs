@@ -5,12 +5,13 @@
 //! This proof needs the ticket of every entry in between: after a snapshot or an unknown ticket, there is none.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::ids::{MemberId, Term};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::Applied;
 use kvd_proto::peer;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::types::{RaftEntry, Ticket};
@@ -65,7 +66,7 @@ impl Receipts {
         };
         let (fates, receivers) = (0..proposals).map(channel).unzip();
         let call = Call { leadership, fates };
-        let mut book = self.lock();
+        let mut book = self.book.lock();
         let first = book.next;
         book.next += proposals as u64;
         if book.newest > Some(leadership) {
@@ -78,18 +79,14 @@ impl Receipts {
 
     /// Follows the committed entries, which must pass in order.
     pub(super) fn reader(&self) -> Reader<'_> {
-        Reader { sender: self.sender, book: self.lock() }
+        Reader { sender: self.sender, book: self.book.lock() }
     }
 
     /// Notes that a snapshot takes the place of entries.
     pub(super) fn skip_entries(&self) {
         if !active(Mutant::SnapshotProvesAbsence) {
-            self.lock().calls.clear();
+            self.book.lock().calls.clear();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -154,7 +151,7 @@ impl Receipt {
 
 impl Drop for Receipt {
     fn drop(&mut self) {
-        let _after_the_lock = self.receipts.lock().calls.remove(&self.first);
+        let _after_the_lock = self.receipts.book.lock().calls.remove(&self.first);
     }
 }
 

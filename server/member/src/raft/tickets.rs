@@ -4,11 +4,12 @@
 //! the entries and stay in memory. So they change no format on disk, and a member may not know an entry's ticket.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::ids::{MemberId, Term};
 use kvd_core::mutants::{Mutant, active};
 use kvd_proto::peer;
+use parking_lot::Mutex;
 
 use super::Leadership;
 use super::types::{Claim, Proposed, RaftEntry, RaftLogId, Ticket};
@@ -27,7 +28,7 @@ impl Tickets {
         &self,
         entries: impl Iterator<Item = RaftEntry>,
     ) -> impl Iterator<Item = RaftEntry> {
-        let mut ring = self.lock();
+        let mut ring = self.ring.lock();
         entries.inspect(move |entry| {
             let (at, known) = (place(&entry.log_id), (entry.log_id, entry.payload.ticket));
             if ring.len() <= at {
@@ -39,15 +40,11 @@ impl Tickets {
 
     /// Gives entries that were read from the log their tickets back.
     pub(super) fn restore(&self, entries: &mut [RaftEntry]) {
-        let ring = self.lock();
+        let ring = self.ring.lock();
         for entry in entries {
             let known = ring.get(place(&entry.log_id)).filter(|(id, _)| *id == entry.log_id);
             entry.payload.ticket = known.map_or(Ticket::UNKNOWN, |(_, ticket)| *ticket);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<(RaftLogId, Ticket)>> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -90,7 +87,7 @@ impl Arrivals {
 
     /// Original calls may overtake each other, if they were sent on different connections.
     fn is_first(&self, claim: &peer::Claim, proposals: u64) -> bool {
-        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.senders.lock();
         let end = claim.first.saturating_add(proposals);
         let repeated_below = if claim.is_repeated { end } else { 0 };
         let Some(sender) = senders.iter_mut().rfind(|sender| sender.id == claim.sender) else {

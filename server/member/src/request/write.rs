@@ -16,7 +16,7 @@
 
 mod import;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +33,7 @@ use kvd_core::range::KeyRange;
 use kvd_core::view::{EncodedKvs, View};
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::compression::Compression;
@@ -425,7 +426,7 @@ struct Ration {
 
 impl Ration {
     fn take(&self, now: Instant) -> Result<(), Unavailable> {
-        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full_at = self.full_at.lock();
         let next = full_at.map_or(now, |at| at.max(now)) + ROLELESS_WRITE_INTERVAL;
         if next > now + ROLELESS_WRITES_AT_ONCE * ROLELESS_WRITE_INTERVAL {
             return Err(Unavailable::TooManyRequests);

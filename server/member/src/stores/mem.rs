@@ -1,8 +1,8 @@
 //! Stores in memory, which tests and the simulator use in place of sled. A simulated crash keeps exactly what was
 //! committed, even in the middle of a commit. Large values are in real files of values, on a simulated disk.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::mem::{Fault, MemStore};
@@ -14,6 +14,7 @@ use kvd_storage::fs::SimDisk;
 use kvd_storage::sled_store::ShardedStore;
 use kvd_storage::space::Plan;
 use kvd_storage::split_store::{Filling, SplitStore};
+use parking_lot::Mutex;
 
 use super::turns::Turn;
 use super::{FinishedStore, NewStore, Renewal, Renewed, Stores};
@@ -62,31 +63,31 @@ impl MemStores {
         if self.is_superseded.load(Ordering::Relaxed) {
             return Self::new();
         }
-        let Stored { inner, disk, .. } = &*self.lock();
+        let Stored { inner, disk, .. } = &*self.live.lock();
         Self::of(Stored::open(inner.crash(), disk.crash(inner.commits())))
     }
 
     /// Decides how the next commit to the live store ends. After [`Fault::BeforeMeta`] the machine has no power
     /// ([`Self::is_cut`]): what it still syncs until the simulated crash counts as synced while the commit was running.
     pub fn fail_next_commit(&self, fault: Fault) {
-        self.lock().inner.fail_next(fault);
+        self.live.lock().inner.fail_next(fault);
     }
 
     /// Cancels the fault that was set for the next commit.
     pub fn heal(&self) {
-        self.lock().inner.heal();
+        self.live.lock().inner.heal();
     }
 
     /// Whether the power failed in the middle of a commit.
     #[must_use]
     pub fn is_cut(&self) -> bool {
-        self.lock().inner.is_cut()
+        self.live.lock().inner.is_cut()
     }
 
     /// The disk with the live store's files of values.
     #[must_use]
     pub fn disk(&self) -> SimDisk {
-        self.lock().disk.clone()
+        self.live.lock().disk.clone()
     }
 
     /// How many received states have replaced the live store since the last crash.
@@ -102,10 +103,6 @@ impl MemStores {
             is_superseded: Arc::default(),
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Stored> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Default for MemStores {
@@ -116,7 +113,7 @@ impl Default for MemStores {
 
 impl Stores for MemStores {
     fn live(&self) -> Arc<SplitStore> {
-        Arc::clone(&self.lock().store)
+        Arc::clone(&self.live.lock().store)
     }
 
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
@@ -221,7 +218,7 @@ impl FinishedStore for Finished {
     }
 
     fn make_live(&self) -> Result<(), StoreError> {
-        let mut live = self.stores.lock();
+        let mut live = self.stores.live.lock();
         if live.inner.is_cut() {
             return Err(StoreError::Failed("the power is off".into()));
         }

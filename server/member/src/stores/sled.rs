@@ -2,8 +2,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
@@ -19,6 +19,7 @@ use kvd_storage::sled_store::{
 use kvd_storage::space::SpaceWatch;
 use kvd_storage::split_store::SplitStore;
 use kvd_telemetry::metrics::Meters;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::memory::{Memory, Use};
 use crate::stores::turns::Turn;
@@ -115,13 +116,9 @@ fn failed(error: impl std::fmt::Display) -> StoreError {
     StoreError::Failed(error.to_string())
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     fn data_dir(&self) -> MutexGuard<'_, DataDir> {
-        lock(&self.data_dir)
+        self.data_dir.lock()
     }
 
     fn open_live(self: &Arc<Self>, data_dir: &mut DataDir) -> Result<(Stored, State), OpenError> {
@@ -166,11 +163,11 @@ impl Shared {
 
 impl Stores for SledStores {
     fn live(&self) -> Arc<SplitStore> {
-        Arc::clone(&lock(&self.live).store)
+        Arc::clone(&self.live.lock().store)
     }
 
     fn sled(&self) -> Option<Arc<ShardedStore>> {
-        Some(Arc::clone(&lock(&self.live).sled))
+        Some(Arc::clone(&self.live.lock().sled))
     }
 
     fn note_running(&self) -> Result<(), StoreError> {
@@ -201,7 +198,7 @@ impl Stores for SledStores {
     }
 
     fn renew(&self, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
-        let sled = Arc::clone(&lock(&self.live).sled);
+        let sled = Arc::clone(&self.live.lock().sled);
         Ok(Box::new(Renewing { copy: Some(sled.copy_head()?), sled, turn: Some(turn) }))
     }
 
@@ -222,7 +219,7 @@ impl Stores for SledStores {
             opened => opened.map_err(failed)?,
         };
         data_dir.require(state.view().format()).map_err(failed)?;
-        std::mem::replace(&mut *lock(&self.live), stored).sled.leave();
+        std::mem::replace(&mut *self.live.lock(), stored).sled.leave();
         Ok(Some(state))
     }
 
@@ -310,7 +307,7 @@ impl FinishedStore for Finished {
         let mut data_dir = shared.data_dir();
         shared.volume.make_room_for_file();
         data_dir.switch(*number).map_err(failed)?;
-        let old = std::mem::replace(&mut *lock(live), self.stored.clone());
+        let old = std::mem::replace(&mut *live.lock(), self.stored.clone());
         old.sled.leave();
         Ok(())
     }

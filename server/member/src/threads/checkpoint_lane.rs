@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvd_core::checkpoint::{Checkpoint, CheckpointStore, Meta};
@@ -10,6 +10,7 @@ use kvd_core::ids::LogId;
 use kvd_storage::checkpointer::{Checkpointer, Gates, Report, Step, Wake};
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::SpaceWatch;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::fatal::FatalSignal;
@@ -103,8 +104,7 @@ impl CheckpointLane {
         let lane = Arc::downgrade(&self.inner);
         log.on_durable_advance(Box::new(move |_log_id| {
             if let Some(inner) = lane.upgrade()
-                && let Some(present) =
-                    &*inner.present.lock().unwrap_or_else(PoisonError::into_inner)
+                && let Some(present) = &*inner.present.lock()
             {
                 present.wake.wake();
             }
@@ -127,9 +127,7 @@ impl CheckpointLane {
                 let checkpointer = Arc::new(Mutex::new(checkpointer));
                 Box::new(move || {
                     let (checkpointer, wake) = (Arc::clone(&checkpointer), Arc::clone(&woken));
-                    pool.spawn(move || {
-                        checkpointer.lock().unwrap_or_else(PoisonError::into_inner).run(&wake)
-                    });
+                    pool.spawn(move || checkpointer.lock().run(&wake));
                 })
             }
             Threads::Simulated => {
@@ -140,7 +138,7 @@ impl CheckpointLane {
             }
         };
         let present = Present { generation, checkpoints, wake, start };
-        let mut slot = self.inner.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.inner.present.lock();
         if let Some(before) = slot.replace(present) {
             before.wake.close();
         }
@@ -149,7 +147,7 @@ impl CheckpointLane {
 
     /// Hands over a checkpoint. Never blocks, because the applier has one in flight at most.
     pub(crate) fn send(&self, generation: u64, checkpoint: Checkpoint) {
-        let slot = self.inner.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = self.inner.present.lock();
         // If the state was replaced meanwhile, its checkpoint is not needed.
         let Some(present) = slot.as_ref().filter(|present| present.generation == generation) else {
             return;

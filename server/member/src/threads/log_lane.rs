@@ -1,11 +1,12 @@
 //! The log and its writer: a named thread in production, a task in the simulator.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_storage::fs::Disk;
 use kvd_storage::log::{self, Activity, Flusher, IDLE, LogError, Options, RaftLog, Step};
+use parking_lot::Mutex;
 
 use crate::fatal::FatalSignal;
 use crate::health::Health;
@@ -19,7 +20,7 @@ pub(crate) type SyncDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The next random number.
 pub(crate) fn draw(random: &Random) -> u64 {
-    (random.lock().unwrap_or_else(PoisonError::into_inner))()
+    (random.lock())()
 }
 
 /// Opens the log in a folder of the disk, with segments of this length for now. Its flusher is not started yet.

@@ -7,11 +7,12 @@ pub mod log_lane;
 pub(crate) mod probe;
 mod readers;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use self::readers::LINGER;
@@ -51,11 +52,11 @@ pub trait Worker<T>: Send + 'static {
 /// A worker that other threads may use between its items.
 impl<T, W: Worker<T>> Worker<T> for Arc<Mutex<W>> {
     fn handle(&mut self, item: T) {
-        self.lock().unwrap_or_else(PoisonError::into_inner).handle(item);
+        self.lock().handle(item);
     }
 
     fn idle(&mut self) -> bool {
-        self.lock().unwrap_or_else(PoisonError::into_inner).idle()
+        self.lock().idle()
     }
 }
 

@@ -3,11 +3,12 @@
 //! Reads wait in a fair order, and each flow pays for the time that its reads took. A read waits only as long as its caller
 //! does, so the limits on calls also limit the queue. Threads start with the first reads, and end when none comes.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvd_telemetry::accounts::tally;
 use kvd_telemetry::ledger::Step;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -145,8 +146,7 @@ impl Jobs {
         let mut waiting = self.lock();
         loop {
             waiting.idle += 1;
-            let waited = self.arrived.wait_timeout_while(waiting, LINGER, |it| it.queue.is_empty());
-            waiting = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.arrived.wait_while_for(&mut waiting, |it| it.queue.is_empty(), LINGER);
             waiting.idle -= 1;
             let Some((ticket, job)) = waiting.queue.pop() else { return waiting.threads -= 1 };
             drop(waiting);
@@ -160,7 +160,7 @@ impl Jobs {
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         // A panic aborts the process, so the content is always whole.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 
@@ -219,13 +219,12 @@ mod tests {
         let order = Arc::new(Mutex::new(String::new()));
         let read = |user: &'static str| {
             let order = Arc::clone(&order);
-            readers
-                .run_for(Flow::of(Some(user), None), move || order.lock().unwrap().push_str(user))
+            readers.run_for(Flow::of(Some(user), None), move || order.lock().push_str(user))
         };
         let mut reads = Box::pin(join_all(["a", "a", "a", "a", "b"].map(read)));
         assert!((&mut reads).now_or_never().is_none());
         drop(end);
         reads.await;
-        assert!(order.lock().unwrap().find('b') <= Some(2), "{order:?}");
+        assert!(order.lock().find('b') <= Some(2), "{order:?}");
     }
 }

@@ -2,7 +2,7 @@
 //! client takes them, in chunks.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
@@ -13,6 +13,7 @@ use kvd_core::outcome::Lost;
 use kvd_core::view::{Access, ReadError, View};
 use kvd_core::watch::{encode_event, event_len};
 use kvd_net::Client;
+use parking_lot::Mutex;
 
 use super::Watches;
 use super::batch::Batch;
@@ -69,14 +70,14 @@ impl LargeRevision {
         tokio::spawn(async move {
             tokio::time::sleep(TAKING_GRACE).await;
             if let Some(events) = events.upgrade() {
-                *events.view.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                *events.view.lock() = None;
             }
         });
     }
 
     /// The View of the measurement, or a later one in which the events are the same.
     fn view(&self, newest: View) -> Option<View> {
-        let kept = self.view.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let kept = self.view.lock().clone();
         kept.or_else(|| (newest.compacted() < Some(self.revision)).then_some(newest))
     }
 

@@ -30,13 +30,14 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::ids::Revision;
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::outcome::Fatal;
 use kvd_core::view::{Access, ReadError, View};
 use kvd_telemetry::metrics::WatchMeters;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use self::catch_up::Manner;
@@ -322,6 +323,6 @@ impl Watches {
     }
 
     fn hub(&self) -> MutexGuard<'_, Hub> {
-        self.hub.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hub.lock()
     }
 }

@@ -2,12 +2,13 @@
 //! that it covers. The queue is bounded in bytes, but an empty queue takes a message of any size.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use kvd_core::ids::Revision;
 use kvd_net::Client;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::batch::Batch;
@@ -202,7 +203,7 @@ impl Outbox {
 
     /// Adds a message if there is room for it.
     pub(crate) fn offer(&self, message: impl Into<Queued>) -> bool {
-        let (mut queue, mut message) = (self.lock(), message.into());
+        let (mut queue, mut message) = (self.queue.lock(), message.into());
         if queue.ended.is_some() {
             // The stream has ended, so the client will not take the message.
             return true;
@@ -220,7 +221,7 @@ impl Outbox {
 
     /// Whether at least half of the queue is free, so that reading history is worth it.
     pub(crate) fn has_room(&self) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let room = queue.bytes <= WATCH_STREAM_BYTES_MAX / 2 && self.fits(&queue, 0);
         queue.starved |= !room;
         room
@@ -228,7 +229,7 @@ impl Outbox {
 
     /// Adds an answer to a request. The caller has waited for room, so the number of answers is bounded.
     pub(crate) fn answer(&self, message: Message) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.answers += 1;
         self.push(queue, message.into());
     }
@@ -241,13 +242,13 @@ impl Outbox {
     }
 
     fn is_full_of_answers(&self) -> bool {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         queue.answers >= WATCH_ANSWERS_MAX && queue.ended.is_none()
     }
 
     /// Ends the stream after the messages that still wait.
     pub(crate) fn end(&self, reason: Unavailable) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.ended.get_or_insert(reason);
         wake(queue);
         self.room.notify_one();
@@ -255,7 +256,7 @@ impl Outbox {
 
     /// The next message.
     pub(crate) fn poll_next(&self, context: &mut Context<'_>) -> Poll<Taken> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let Some(message) = queue.messages.pop_front() else {
             if let Some(reason) = queue.ended {
                 return Poll::Ready(Taken::Ended(reason));
@@ -331,15 +332,11 @@ impl Outbox {
         queue.messages.push_back(message);
         wake(queue);
     }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        self.lock().messages.iter().for_each(|message| self.waiting.remove(message));
+        self.queue.lock().messages.iter().for_each(|message| self.waiting.remove(message));
     }
 }
 
@@ -383,6 +380,6 @@ mod tests {
             }
         });
         assert_eq!(Vec::from_iter(sent), [(0, 4, 3), (1, 5, 1), (0, 6, 1), (0, 7, 1)]);
-        assert_eq!((waiting.events(), outbox.lock().bytes), (0, 0));
+        assert_eq!((waiting.events(), outbox.queue.lock().bytes), (0, 0));
     }
 }

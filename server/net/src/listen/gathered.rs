@@ -11,9 +11,10 @@
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
@@ -110,7 +111,7 @@ fn next_turn<T>(context: &mut Context<'_>) -> Poll<T> {
 
 /// Only the connection's own task takes this lock, so it never waits.
 fn lock<T>(shared: &Shared<T>) -> MutexGuard<'_, Buffered<T>> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock()
 }
 
 impl<T: AsyncWrite + Unpin> Buffered<T> {

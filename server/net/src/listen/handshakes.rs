@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ impl Handshakes {
     /// Begins a handshake; `None` if there are too many and none has lasted long enough to give way.
     pub(super) fn begin(self: &Arc<Self>, from: Option<IpAddr>) -> Option<Turn> {
         let now = Instant::now();
-        let mut under_way = self.lock();
+        let mut under_way = self.under_way.lock();
         let from_there = under_way.counts.get(&from).copied().unwrap_or_default();
         let has_most = from_there >= self.max.div_ceil(2);
         if has_most || under_way.handshakes.len() >= self.max {
@@ -72,10 +73,6 @@ impl Handshakes {
         under_way.handshakes.insert(number, Handshake { from, since: now, _goes_on: goes_on });
         drop(under_way);
         Some(Turn { handshakes: Arc::clone(self), number, ends })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, UnderWay> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -100,7 +97,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.handshakes.lock().end(self.number);
+        self.handshakes.under_way.lock().end(self.number);
     }
 }
 
@@ -126,7 +123,7 @@ mod tests {
         let _more = handshakes.begin(address(4)).unwrap();
         assert!(flood[1].is_taken().now_or_never().is_some(), "the oldest of all");
         drop(flood);
-        assert_eq!(handshakes.lock().handshakes.len(), 4);
-        assert_eq!(handshakes.lock().counts.values().sum::<usize>(), 4);
+        assert_eq!(handshakes.under_way.lock().handshakes.len(), 4);
+        assert_eq!(handshakes.under_way.lock().counts.values().sum::<usize>(), 4);
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 
 use kvd_telemetry::metrics::TlsMeters;
 use kvd_tls::{Cause, Refusal};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::guard::Endpoint;
@@ -53,7 +53,7 @@ impl Refusals {
 
     fn is_news(&self, cause: Cause, from: Option<IpAddr>) -> bool {
         let now = Instant::now();
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if logged.len() >= REFUSALS_REMEMBERED {
             logged.retain(|_, at| now.duration_since(*at) < REFUSAL_INTERVAL);
         }

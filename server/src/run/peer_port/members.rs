@@ -7,7 +7,7 @@
 //! only from a response.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -18,6 +18,7 @@ use kvd_member::lifecycle::members_now;
 use kvd_member::peer_side::PeerSide;
 use kvd_net::listen::{Screen, Services};
 use kvd_tls::{Cause, Certificate, Refusal};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -81,7 +82,7 @@ impl Members {
 
     /// Notes the peer URLs of members.
     pub(crate) fn learn(&self, members: impl IntoIterator<Item = (MemberId, Vec<String>)>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         for (id, urls) in members {
             known.urls.entry(id).or_default().extend(urls);
         }
@@ -138,7 +139,7 @@ impl Members {
     }
 
     fn has_host_of(&self, certificate: &Certificate) -> bool {
-        self.known().urls.values().flatten().any(|url| is_valid_at(certificate, url))
+        self.known.lock().urls.values().flatten().any(|url| is_valid_at(certificate, url))
     }
 
     /// Asks the other members, because this one may have missed the addition of the member that now leads.
@@ -150,16 +151,12 @@ impl Members {
 
     /// The members to ask; `None` if they were asked a moment ago.
     fn turn_to_ask(&self) -> Option<BTreeMap<String, Vec<String>>> {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if known.asked.is_some_and(|asked| asked.elapsed() < MEMBERS_QUESTION_INTERVAL) {
             return None;
         }
         known.asked = Some(Instant::now());
         Some(known.urls.values().flatten().map(|url| (url.clone(), vec![url.clone()])).collect())
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

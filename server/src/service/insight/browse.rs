@@ -1,6 +1,6 @@
 //! The methods of Insight that read this member's state. They pass the door like any serializable read.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use kvd_member::{Caller, User};
 use kvd_proto::insight as pb;
 use kvd_telemetry::accounts::{tally, wall_clock_ms};
 use kvd_telemetry::ledger::{directories, is_innermost};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
@@ -134,7 +135,7 @@ impl Browser {
                         RequestError::Rejected(_) | RequestError::Unavailable(Unavailable::Learner)
                     ))
             );
-        let mut since = self.unconfirmed_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.unconfirmed_since.lock();
         // Without a leader the member itself keeps the time, which also ends when no viewer looks.
         *since = (!is_confirmed && without_leader.is_none()).then(|| since.unwrap_or(begun));
         without_leader.or(since.map(|since| since.elapsed()))

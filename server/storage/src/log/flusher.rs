@@ -203,14 +203,12 @@ impl Flusher {
 
     /// Blocks until something is queued. Returns false if the time ran out first.
     pub fn wait(&self, timeout: Duration) -> bool {
-        let memory = self.shared.memory();
+        let mut memory = self.shared.memory();
         let starved = self.starved;
         let idle =
             |memory: &mut super::LogMemory| (memory.queue.is_empty() || starved) && !memory.closing;
-        match self.shared.queued.wait_timeout_while(memory, timeout, idle) {
-            Ok((_, result)) => !result.timed_out(),
-            Err(_) => true,
-        }
+        self.shared.queued.wait_while_for(&mut memory, idle, timeout);
+        !idle(&mut memory)
     }
 
     /// Writes the queued work and closes the log.

@@ -29,12 +29,13 @@ mod work;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvd_core::ids::{Index, LogId};
 use kvd_core::mutants::{Mutant, active};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::fs::Disk;
 
@@ -385,11 +386,11 @@ struct Failure {
 
 impl Shared {
     fn memory(&self) -> MutexGuard<'_, LogMemory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     fn hooks(&self) -> MutexGuard<'_, Hooks> {
-        self.hooks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hooks.lock()
     }
 
     fn wake(&self) {

@@ -21,9 +21,10 @@
 pub(super) mod tear;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 
 use super::contents::{Contents, EntryLocation};
 use super::flusher::{Active, Flusher, Start};

@@ -2,7 +2,6 @@
 //! garbage.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -36,11 +35,11 @@ struct Plan {
 
 /// Makes a checkpoint durable.
 pub(super) fn run(store: &SledStore, checkpoint: &Checkpoint) -> Result<(), StoreError> {
-    let _writer = store.writer.lock().unwrap_or_else(PoisonError::into_inner);
+    let _writer = store.writer.lock();
     let Plan { covered, dead, freed, records } = records_locked(store, checkpoint)?;
     let (sequence, fresh) = (covered.meta.sequence, dead.len() + blocks_in(&freed));
     seal(store, covered)?;
-    let mut dead_ranges = store.dead_ranges.write().unwrap_or_else(PoisonError::into_inner);
+    let mut dead_ranges = store.dead_ranges.write();
     dead_ranges.bury_runs(&freed, sequence);
     checkpoint.blocks.iter().for_each(|(id, _)| dead_ranges.spare(*id));
     drop(dead_ranges);
@@ -61,7 +60,7 @@ pub(super) fn seal(store: &SledStore, covered: Covered) -> Result<(), StoreError
     write_record(store, &keys::meta(sequence), &covered.encode())?;
     sync(store)?;
     store.device.confirm_witness().map_err(failed)?;
-    *store.covered.write().unwrap_or_else(PoisonError::into_inner) = Some(covered);
+    *store.covered.write() = Some(covered);
     store.unfinished.store(false, Ordering::Release);
     Ok(())
 }
@@ -69,7 +68,7 @@ pub(super) fn seal(store: &SledStore, covered: Covered) -> Result<(), StoreError
 /// Makes a checkpoint's records durable, without its meta.
 #[cfg(any(test, feature = "testing"))]
 pub(super) fn records(store: &SledStore, checkpoint: &Checkpoint) -> Result<(), StoreError> {
-    let _writer = store.writer.lock().unwrap_or_else(PoisonError::into_inner);
+    let _writer = store.writer.lock();
     records_locked(store, checkpoint).map(drop)
 }
 
@@ -151,7 +150,7 @@ impl Plan {
 
 /// Decides what the commit writes. Refuses a checkpoint that is inconsistent in itself or with the stored data.
 fn plan(store: &SledStore, checkpoint: &Checkpoint) -> Result<Plan, StoreError> {
-    let before = store.covered.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let before = store.covered.read().clone();
     let meta = &checkpoint.meta;
     let sequence = before.as_ref().map_or(0, |covered| covered.meta.sequence);
     if meta.sequence <= sequence {

@@ -4,7 +4,6 @@
 //! have made the deletion durable. In the other order, a crash would bring the records back.
 
 use std::ops::Range;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use kvd_core::checkpoint::{BlockId, StoreError};
@@ -39,7 +38,7 @@ const HOLD: usize = 32;
 pub(super) fn collect(store: &SledStore, durable: u64, fresh: usize) -> Result<(), StoreError> {
     // After a crash, the last sealed checkpoint counts, and it needs the garbage of any later one.
     assert!(durable <= store.sequence(), "garbage is deleted before its checkpoint is sealed");
-    let Ok(_no_visits) = store.visits.try_write() else {
+    let Some(_no_visits) = store.visits.try_write() else {
         return Ok(());
     };
     let is_mass = fresh > MASS_RECORDS;
@@ -70,7 +69,7 @@ pub(super) fn collect(store: &SledStore, durable: u64, fresh: usize) -> Result<(
 /// Whether most of the store is garbage. Then deleting it record by record would rewrite most pages, and a new store
 /// costs less.
 fn is_hopeless(store: &SledStore) -> bool {
-    let covered = store.covered.read().unwrap_or_else(PoisonError::into_inner);
+    let covered = store.covered.read();
     let alive = covered.as_ref().map_or(0, |covered| covered.meta.blocks + covered.meta.rows);
     store.garbage.load(Ordering::Relaxed) > alive.max(HOPELESS_RECORDS)
 }
@@ -103,7 +102,7 @@ fn collect_one(
     // Large records have several items.
     let (mut deleted, mut records) = (0, 0);
     while deleted < most {
-        let _no_reads = store.reads.write().unwrap_or_else(PoisonError::into_inner);
+        let _no_reads = store.reads.write();
         let some = store.tree.range(range.clone()).keys();
         let some = some.filter(|key| key.as_ref().map_or(true, is_dead)).take(HOLD);
         let some = some.collect::<Result<Vec<_>, _>>().map_err(failed)?;
@@ -119,11 +118,7 @@ fn collect_one(
     if deleted == 0 {
         store.tree.remove(mark).map_err(failed)?;
         if let Some(blocks) = blocks {
-            store
-                .dead_ranges
-                .write()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clear(&blocks, sequence);
+            store.dead_ranges.write().clear(&blocks, sequence);
         }
     }
     let fewer = |garbage: u64| Some(garbage.saturating_sub(records as u64));

@@ -17,11 +17,11 @@ use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, RwLock};
 use std::thread;
 use std::time::Duration;
 
 use kvd_core::checkpoint::StoreError;
+use parking_lot::{Mutex, RwLock};
 
 use super::device::{self, Device};
 use super::pace::Pace;

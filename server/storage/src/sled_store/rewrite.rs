@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use kvd_core::checkpoint::StoreError;
 
@@ -133,7 +133,7 @@ impl Sum {
 impl Rewrite {
     /// Begins with the last commit of a store. Until this is dropped, garbage is collected in neither store.
     pub fn begin(from: Arc<SledStore>, to: SledStore) -> Result<Self, StoreError> {
-        let writer = from.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = from.writer.lock();
         if to.sequence() != 0 {
             return Err(StoreError::Corrupt("the new store is not empty".to_owned()));
         }
@@ -187,7 +187,7 @@ impl Rewrite {
             return Err(StoreError::Corrupt("a copy is finished before its time".to_owned()));
         }
         while self.follow()? == Copied::Partly {}
-        let covered = self.from.0.covered.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let covered = self.from.0.covered.read().clone();
         let covered = covered.ok_or_else(|| StoreError::Corrupt("nothing to copy".to_owned()))?;
         if covered.digest != self.written.digest {
             return Err(StoreError::Corrupt("the copy is not what the meta covers".to_owned()));

@@ -13,12 +13,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{PoisonError, RwLock};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use crc32c::crc32c_append;
 use kvd_core::checkpoint::{BlockBytes, BlockId, StoreError};
 use kvd_core::ids::{ChangeId, Revision};
+use parking_lot::RwLock;
 
 use super::device::{self, Device};
 use super::pace::Pace;
@@ -110,7 +110,7 @@ impl Shard {
 
     /// Reads a block. `page` is the page of the last read, so that neighbours cost less.
     pub(super) fn block(&self, entry: Entry, page: &mut Option<u32>) -> Result<Bytes, StoreError> {
-        let _reads = self.reads.read().unwrap_or_else(PoisonError::into_inner);
+        let _reads = self.reads.read();
         self.noting(self.record(entry.item, entry.len as usize, page).map(Bytes::from))
     }
 
@@ -165,7 +165,7 @@ impl Shard {
 
     /// Gives up the room that was allocated for further blocks.
     pub(super) fn close(&self) -> Result<(), StoreError> {
-        let _no_reads = self.reads.write().unwrap_or_else(PoisonError::into_inner);
+        let _no_reads = self.reads.write();
         self.tree.flush().map_err(failed)?;
         self.device.unreserve().map_err(failed)
     }

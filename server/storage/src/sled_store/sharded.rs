@@ -26,11 +26,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak, mpsc};
+use std::sync::{Arc, Weak, mpsc};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Marks;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 pub(crate) use self::loading::Loading;
 use self::writer::Writer;
@@ -249,7 +250,7 @@ impl ShardedStore {
             return Err(StoreError::Failed(error.to_string()));
         }
         (new.dir, new.pace) = (old.dir.clone(), Arc::clone(&old.pace));
-        self.parts.write().unwrap_or_else(PoisonError::into_inner).head = Arc::new(new);
+        self.parts.write().head = Arc::new(new);
         drop((writer, old));
         self.unnamed().push(unnamed);
         self.remove_copy()
@@ -311,15 +312,15 @@ impl ShardedStore {
     }
 
     fn parts(&self) -> RwLockReadGuard<'_, Parts> {
-        self.parts.read().unwrap_or_else(PoisonError::into_inner)
+        self.parts.read()
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     fn unnamed(&self) -> MutexGuard<'_, Vec<Unnamed>> {
-        self.unnamed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unnamed.lock()
     }
 }
 
@@ -406,7 +407,7 @@ impl CheckpointStore for ShardedStore {
             }
             return Err(error);
         }
-        let mut parts = self.parts.write().unwrap_or_else(PoisonError::into_inner);
+        let mut parts = self.parts.write();
         parts.meta = Some(checkpoint.meta.clone());
         let emptied = parts.shards.apply(change);
         drop(parts);

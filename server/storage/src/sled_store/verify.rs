@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeBounds};
-use std::sync::{PoisonError, mpsc};
+use std::sync::mpsc;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Meta, StoreError};
@@ -84,8 +84,8 @@ impl Dead {
 
 /// Visits every live record of one kind, in order, and checks that their number matches the meta.
 pub(super) fn visit(store: &SledStore, kind: u8, visit: Visit<'_>) -> Result<(), StoreError> {
-    let _visits = store.visits.read().unwrap_or_else(PoisonError::into_inner);
-    let covered = store.covered.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let _visits = store.visits.read();
+    let covered = store.covered.read().clone();
     let Some(Covered { meta, .. }) = covered else {
         return Ok(());
     };
@@ -136,11 +136,11 @@ pub(super) fn begin(
 /// last meta.
 pub(super) fn complete(store: &SledStore) -> Result<(), StoreError> {
     let Some(proof) = store.proof().take() else { return Ok(()) };
-    let covered = store.covered.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let covered = store.covered.read().clone();
     let above = match &covered {
         Some(covered) => {
             let (above, spared) = prove(&store.tree, covered, proof)?;
-            let mut dead_ranges = store.dead_ranges.write().unwrap_or_else(PoisonError::into_inner);
+            let mut dead_ranges = store.dead_ranges.write();
             spared.into_iter().for_each(|id| dead_ranges.spare(id));
             above
         }

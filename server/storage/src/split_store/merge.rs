@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -111,7 +110,7 @@ impl SplitStore {
                 }
                 Ok(None) => {}
                 Ok(Some(_)) | Err(StoreError::Corrupt(_)) => {
-                    self.damaged.lock().unwrap_or_else(PoisonError::into_inner).push(id);
+                    self.damaged.lock().push(id);
                 }
                 Err(error) => return Err(error),
             }

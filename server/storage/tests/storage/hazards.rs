@@ -3,8 +3,8 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::mem::MemStore;
@@ -21,6 +21,7 @@ use kvd_storage::checkpointer::{Checkpointer, Gates, Step as CheckpointStep};
 use kvd_storage::datadir::{DataDir, Identity};
 use kvd_storage::fs::{Lie, Operation, SimDisk};
 use kvd_storage::log::{Flusher, LogEntry, LogError, Options, RaftLog, Step};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::store_common::{copy, open};
@@ -290,7 +291,7 @@ fn one_failed_operation_of_any_kind_loses_nothing() {
                     entries(1, index..=index, 700),
                     Box::new(move |result| {
                         if result.is_ok() {
-                            *told.lock().unwrap() = index;
+                            *told.lock() = index;
                         }
                     }),
                 );
@@ -303,7 +304,7 @@ fn one_failed_operation_of_any_kind_loses_nothing() {
             }
             ended += u32::from(flusher.step().is_err());
             disk.heal();
-            let told = *told.lock().unwrap();
+            let told = *told.lock();
             for disk in [disk.kill(), disk.crash(after)] {
                 let (log, _flusher) = open_log(&disk).unwrap();
                 let state = log.state();

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use kvd_core::ids::{Index, LogId, MemberId, Term};
@@ -11,6 +11,7 @@ use kvd_storage::fs::{Disk, Operation, RealDisk, SimDisk};
 use kvd_storage::log::{
     Flusher, LogEntry, LogError, OnDurable, Options, RaftLog, Step, Vote, spawn,
 };
+use parking_lot::Mutex;
 
 const DIR: &str = "member/wal";
 
@@ -96,7 +97,7 @@ fn callbacks_run_in_the_order_of_the_calls() {
         let order = Arc::clone(&order);
         Box::new(move |result| {
             result.unwrap();
-            order.lock().unwrap().push(name);
+            order.lock().push(name);
         })
     };
     log.append(entries(1, 1..=9, 900), note("append"));
@@ -106,7 +107,7 @@ fn callbacks_run_in_the_order_of_the_calls() {
     log.truncate_after(Some(log_id(1, 4)), note("truncate"));
     drive(&mut flusher);
     let expected = ["append", "vote", "truncate nothing", "append nothing", "truncate"];
-    assert_eq!(*order.lock().unwrap(), expected);
+    assert_eq!(*order.lock(), expected);
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! Acknowledged data must still be there afterwards, or opening must refuse; data must never disappear silently.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kvd_core::ids::{Index, LogId, MemberId, Term};
@@ -11,6 +11,7 @@ use kvd_storage::fs::{Disk, OpenMode, SimDisk};
 use kvd_storage::log::{
     Flusher, LogEntry, LogError, LogState, OnDurable, Options, RaftLog, Step, Vote,
 };
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 const DIR: &str = "wal";
@@ -209,7 +210,7 @@ impl History {
         let (at, acknowledged) = (self.states.len() - 1, Arc::clone(&self.acknowledged));
         Box::new(move |result| {
             if result.is_ok() {
-                let mut acknowledged = acknowledged.lock().unwrap();
+                let mut acknowledged = acknowledged.lock();
                 assert!(*acknowledged <= at, "callbacks out of order");
                 *acknowledged = at;
             }
@@ -270,7 +271,7 @@ impl History {
         let (state, entries) = content(log).unwrap();
         assert_eq!(log.durable(), state.last);
         let found = Model { state, entries };
-        let from = *self.acknowledged.lock().unwrap();
+        let from = *self.acknowledged.lock();
         let possible = self.states[from..].contains(&found);
         assert!(possible, "{found:?}\nis none of\n{:?}", &self.states[from..]);
         self.term += 1;
@@ -284,11 +285,11 @@ fn crash_within_write(disk: &SimDisk, flusher: &mut Flusher, seed: u64) -> SimDi
     let image: Arc<Mutex<Option<SimDisk>>> = Arc::default();
     let (at_sync, of) = (Arc::clone(&image), disk.clone());
     disk.on_sync(move || {
-        at_sync.lock().unwrap().get_or_insert_with(|| of.crash(seed));
+        at_sync.lock().get_or_insert_with(|| of.crash(seed));
     });
     // The callbacks of this step run after the power cut, so they must not count.
     flusher.step().unwrap();
-    let cut = image.lock().unwrap().take();
+    let cut = image.lock().take();
     cut.unwrap_or_else(|| disk.crash(seed))
 }
 
@@ -316,9 +317,9 @@ fn run(ops: Vec<Op>) {
             Op::Restart | Op::Crash { .. } => {
                 disk = match op {
                     Op::Crash { seed, within_write: true } => {
-                        let acknowledged = *history.acknowledged.lock().unwrap();
+                        let acknowledged = *history.acknowledged.lock();
                         let image = crash_within_write(&disk, &mut flusher, seed);
-                        *history.acknowledged.lock().unwrap() = acknowledged;
+                        *history.acknowledged.lock() = acknowledged;
                         image
                     }
                     Op::Crash { seed, .. } => disk.crash(seed),

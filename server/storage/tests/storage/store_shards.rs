@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::conformance::{self, Content, block_id, checkpoint};
@@ -14,6 +14,7 @@ use kvd_kit::settings::{runs, seed};
 use kvd_storage::receive::Receiver;
 use kvd_storage::sled_store::{Copied, OpenError, Part, ShardedStore, SledStore, StoreOptions};
 use kvd_storage::space::Plan;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -109,13 +110,13 @@ impl Subject {
     fn open(dir: &Path, device: &Arc<Mutex<Device>>) -> ShardedStore {
         let (root, seen, full) = (dir.to_owned(), Arc::clone(device), Arc::clone(device));
         let step = Arc::new(move || {
-            let (image, mut device) = (image(&root), seen.lock().unwrap());
+            let (image, mut device) = (image(&root), seen.lock());
             if device.images.last() != Some(&image) {
                 device.images.push(image);
             }
             plan()
         });
-        let room = move |_bytes| match &mut full.lock().unwrap().room_for {
+        let room = move |_bytes| match &mut full.lock().room_for {
             None => true,
             Some(left) => std::mem::replace(left, left.saturating_sub(1)) > 0,
         };
@@ -126,9 +127,9 @@ impl Subject {
 
     /// Repeats an operation with room for one more step each time, until it succeeds and leaves this content.
     fn run(&mut self, after: Content, operation: impl Fn(&ShardedStore) -> Result<(), StoreError>) {
-        self.device.lock().unwrap().images = vec![image(self.store.dir())];
+        self.device.lock().images = vec![image(self.store.dir())];
         for steps in 0.. {
-            self.device.lock().unwrap().room_for = Some(steps);
+            self.device.lock().room_for = Some(steps);
             match operation(&self.store) {
                 Err(StoreError::NoSpace) => self.faults.0 += 1,
                 Err(error) => panic!("{error}"),
@@ -137,7 +138,7 @@ impl Subject {
             assert!(content(&self.store).unwrap() == self.model, "a refused step changed it");
         }
         assert!(content(&self.store).unwrap() == after);
-        let mut images = std::mem::take(&mut *self.device.lock().unwrap()).images;
+        let mut images = std::mem::take(&mut *self.device.lock()).images;
         images.push(image(self.store.dir()));
         for pair in images.windows(2) {
             for image in [&torn(&pair[0], &pair[1], &mut self.random), &pair[1]] {

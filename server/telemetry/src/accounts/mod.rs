@@ -2,9 +2,9 @@
 
 pub mod tally;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::ledger::Ledger;
@@ -29,7 +29,7 @@ impl Accounts {
     pub fn at(&self, now: Instant) -> (MutexGuard<'_, Ledger>, u64) {
         let (begun, begun_ms) = self.begun;
         let now_ms = begun_ms + micros(now.saturating_duration_since(begun)) / 1000;
-        (self.ledger.lock().unwrap_or_else(PoisonError::into_inner), now_ms)
+        (self.ledger.lock(), now_ms)
     }
 }
 

@@ -1,8 +1,10 @@
 //! Hands log lines to a thread that writes them, so that a stalled disk or a full pipe stops no other thread.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Bytes of lines that may wait for one output: some ten thousand lines. Further lines are lost, and counted.
 const WAITING_BYTES_MAX: usize = 4 << 20;
@@ -75,11 +77,10 @@ impl Queue {
 
     /// Waits until the lines so far are written, for at most this time.
     pub(super) fn flush(&self, limit: Duration) {
-        let lines = self.lines();
+        let mut lines = self.lines();
         let queued = lines.queued;
-        let waited = self.written.wait_timeout_while(lines, limit, |lines| lines.written < queued);
-        let (mut lines, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-        lines.is_stalled |= waited.timed_out();
+        self.written.wait_while_for(&mut lines, |lines| lines.written < queued, limit);
+        lines.is_stalled |= lines.written < queued;
     }
 
     /// Whether a flush has timed out, and the output has not caught up since.
@@ -88,8 +89,8 @@ impl Queue {
     }
 
     fn write_some(&self, write: &mut impl FnMut(&[u8])) {
-        let lines = self.queued.wait_while(self.lines(), |lines| lines.waiting.is_empty());
-        let mut lines = lines.unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.lines();
+        self.queued.wait_while(&mut lines, |lines| lines.waiting.is_empty());
         let taken = std::mem::take(&mut lines.waiting);
         let lost = std::mem::take(&mut lines.lost);
         lines.waiting_bytes = 0;
@@ -110,7 +111,7 @@ impl Queue {
     }
 
     fn lines(&self) -> MutexGuard<'_, Lines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lines.lock()
     }
 }
 

@@ -7,11 +7,12 @@ mod peers;
 mod tls;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvd_core::ids::Index;
 use kvd_storage::log::FrameTimes;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -143,7 +144,7 @@ impl LogMeters {
             );
         }
         if let Some(last) = times.last {
-            let mut durable = self.durable.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut durable = self.durable.lock();
             if durable.len() == FRAMES_REMEMBERED {
                 durable.pop_front();
             }
@@ -154,7 +155,7 @@ impl LogMeters {
     /// Records that an entry proposed here is committed. The replication time counts from when this member's own log
     /// had the entry; it is zero if a majority had it first.
     pub fn committed(&self, index: Index) {
-        let mut durable = self.durable.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut durable = self.durable.lock();
         while durable.front().is_some_and(|(last, _)| *last < index) {
             durable.pop_front();
         }

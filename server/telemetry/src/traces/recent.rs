@@ -1,8 +1,9 @@
 //! The steps of traced requests that this member took last, for `kvctl trace`.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
 
 /// Steps that are kept; a traced write has at most four on each member. Older ones are forgotten.
 const KEPT: usize = 4096;
@@ -26,7 +27,7 @@ pub(super) struct Recent(Mutex<VecDeque<Step>>);
 
 impl Recent {
     pub(super) fn keep(&self, step: Step) {
-        let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = self.0.lock();
         if steps.len() == KEPT {
             steps.pop_front();
         }
@@ -35,7 +36,7 @@ impl Recent {
 
     /// The steps of this trace, in the order in which they ended.
     pub(super) fn of(&self, trace_id: u128) -> Vec<Step> {
-        let steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let steps = self.0.lock();
         steps.iter().filter(|step| step.trace_id == trace_id).copied().collect()
     }
 }

@@ -1,10 +1,11 @@
 //! The demo's watcher, which must see every revision of the demo's keys exactly once, even if a member dies.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Result;
 use kvd_client::proto::etcdserverpb::WatchCreateRequest;
 use kvd_client::{Client, WatchAnswer, WatchStream, prefix_end};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::{POLL, PREFIX};
@@ -43,7 +44,7 @@ impl Watcher {
     pub(super) async fn reached(&self, revision: i64) -> Result<Saw> {
         loop {
             {
-                let seen = lock(&self.seen);
+                let seen = self.seen.lock();
                 if let Some(wrong) = &seen.wrong {
                     anyhow::bail!("the watcher: {wrong}");
                 }
@@ -65,7 +66,7 @@ impl Drop for Watcher {
 async fn watch(first: Client, others: Client, seen: Arc<Mutex<Seen>>) {
     let mut client = first;
     loop {
-        let from = lock(&seen).revision + 1;
+        let from = seen.lock().revision + 1;
         let request = WatchCreateRequest {
             key: PREFIX.into(),
             range_end: prefix_end(PREFIX),
@@ -85,7 +86,7 @@ async fn watch(first: Client, others: Client, seen: Arc<Mutex<Seen>>) {
 
 /// Counts a watch that ended or failed, and returns whether to start a new one.
 fn goes_on(seen: &Mutex<Seen>) -> bool {
-    let mut seen = lock(seen);
+    let mut seen = seen.lock();
     seen.resumed += 1;
     seen.wrong.is_none()
 }
@@ -95,7 +96,7 @@ async fn follow(stream: &mut WatchStream, seen: &Mutex<Seen>) {
     while let Ok(Some(answer)) = stream.next().await {
         match answer {
             WatchAnswer::Events(response) => {
-                let mut seen = lock(seen);
+                let mut seen = seen.lock();
                 let revisions = response.events.iter().filter_map(|event| event.kv.as_ref());
                 for revision in revisions.map(|kv| kv.mod_revision) {
                     seen.note(revision);
@@ -103,7 +104,7 @@ async fn follow(stream: &mut WatchStream, seen: &Mutex<Seen>) {
             }
             WatchAnswer::Created(_) | WatchAnswer::Progress(_) => {}
             WatchAnswer::Ended { reason, .. } => {
-                lock(seen).wrong.get_or_insert(reason.to_string());
+                seen.lock().wrong.get_or_insert(reason.to_string());
                 return;
             }
         }
@@ -121,10 +122,6 @@ impl Seen {
         self.revision = self.revision.max(revision);
         self.events += 1;
     }
-}
-
-fn lock(seen: &Mutex<Seen>) -> std::sync::MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::Endpoint;
@@ -79,7 +79,7 @@ impl Members {
         let count = self.endpoints.len();
         let mut order: Vec<usize> =
             (0..count).map(|next| first.wrapping_add(next) % count).collect();
-        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused = self.refused.lock();
         order.sort_by_key(|place| {
             let has_refused = refused[*place].is_some_and(|at| at.elapsed() < self.retry_delay);
             (self.unhealthy[*place].load(Ordering::Relaxed), has_refused)
@@ -89,7 +89,7 @@ impl Members {
 
     /// Records whether a member refused a connection, and returns the previous record.
     pub(super) fn note(&self, place: usize, refused: Option<Instant>) -> Option<Instant> {
-        let mut all = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.refused.lock();
         std::mem::replace(&mut all[place], refused)
     }
 }

@@ -2,17 +2,17 @@
 
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
 use tun_rs::SyncDevice;
 
 use super::device::MTU;
-use super::lock;
 use super::switch::Switch;
 
 /// The packets read from one device before the next device gets its turn.
@@ -67,7 +67,7 @@ fn route(devices: &[SyncDevice], switch: &Mutex<Switch>, stop: &OwnedFd) -> Resu
 
 /// Delivers the delayed packets that are due. Returns the time until the next one is due.
 fn deliver_due(devices: &[SyncDevice], switch: &Mutex<Switch>) -> Option<Timespec> {
-    let mut switch = lock(switch);
+    let mut switch = switch.lock();
     let now = Instant::now();
     while let Some((to, packet)) = switch.pop_due(now) {
         deliver(&devices[to], &packet);
@@ -87,7 +87,7 @@ fn forward(
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             Err(error) => return Err(error),
         };
-        let to = lock(switch).accept(from, packet, Instant::now());
+        let to = switch.lock().accept(from, packet, Instant::now());
         if let Some(to) = to {
             deliver(&devices[to], packet);
         }

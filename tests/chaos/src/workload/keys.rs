@@ -1,7 +1,9 @@
 //! The keys of a workload: one group at a time, until it has had its share of operations.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU32};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::Shared;
 
@@ -45,7 +47,7 @@ impl Lane {
 
     /// The group for one more operation. Its keys stay while the caller holds it.
     pub(super) fn group(&self, shared: &Shared) -> Arc<Group> {
-        let mut groups = self.lock();
+        let mut groups = self.groups.lock();
         if groups.operations_left == 0 {
             let first = shared.unique() * KEYS;
             let prefix = format!("{}{first}/", self.prefix);
@@ -59,7 +61,7 @@ impl Lane {
 
     /// The prefix of a group that no client will use again.
     pub(super) fn retired(&self) -> Option<String> {
-        let groups = self.lock();
+        let groups = self.groups.lock();
         let (_in_use, earlier) = groups.kept.split_last()?;
         let unused = earlier.iter().find(|group| Arc::strong_count(group) == 1);
         unused.map(|group| group.prefix.clone())
@@ -67,11 +69,7 @@ impl Lane {
 
     /// The keys of this group were deleted.
     pub(super) fn forget(&self, prefix: &str) {
-        self.lock().kept.retain(|group| group.prefix != prefix);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Groups> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock().kept.retain(|group| group.prefix != prefix);
     }
 }
 

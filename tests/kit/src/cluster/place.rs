@@ -2,7 +2,8 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Where a member runs.
 #[derive(Clone, Debug)]
@@ -41,7 +42,7 @@ impl Place {
 /// An address that no other member uses, in any test process, for as long as this process lives.
 pub fn loopback_address() -> Ipv4Addr {
     static NEXT: Mutex<Option<Ipv4Addr>> = Mutex::new(None);
-    let mut next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut next = NEXT.lock();
     let address = next.filter(|next| !matches!(next.octets(), [.., 255]));
     let address = address.unwrap_or_else(|| Ipv4Addr::from_bits(claim_network().to_bits() + 1));
     *next = Some(Ipv4Addr::from_bits(address.to_bits() + 1));
@@ -67,7 +68,7 @@ fn claim_network() -> Ipv4Addr {
     let claim = |network| Some((network, TcpListener::bind((network, PORT)).ok()?));
     let (network, claim) =
         networks.skip(skipped).find_map(claim).expect("a loopback network is free");
-    CLAIMS.lock().unwrap_or_else(PoisonError::into_inner).push(claim);
+    CLAIMS.lock().push(claim);
     network
 }
 

@@ -1,6 +1,6 @@
 //! The client of a drill. It writes at each member and checks its health at a fixed pace, and never repeats a call.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_proto::etcdserverpb::PutRequest;
@@ -8,6 +8,7 @@ use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::health::HealthCheckRequest;
 use kvd_proto::health::health_check_response::ServingStatus;
 use kvd_proto::health::health_client::HealthClient;
+use parking_lot::{Mutex, MutexGuard};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use turmoil::Sim;
@@ -122,7 +123,7 @@ impl Calls {
     }
 
     fn lock(&self) -> MutexGuard<'_, Log> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

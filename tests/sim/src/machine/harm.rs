@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kvd_core::checkpoint::mem::Fault;
@@ -223,7 +223,7 @@ impl Machine {
         let state = self.state();
         let (disk, cut) = (state.disk.clone(), Arc::clone(&state.cut));
         state.disk.on_sync(move || {
-            let mut cut = cut.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut cut = cut.lock();
             if cut.is_none() {
                 *cut = Some(disk.crash(seed));
                 disk.fail_syncs(u64::MAX, ErrorKind::Other);
@@ -246,7 +246,7 @@ impl Machine {
     /// Leaves on the disk what survives a power cut, or only a killed process. Its host must not run.
     pub fn crash(&self, power_fails: Option<u64>) {
         let mut state = self.state();
-        let cut = state.cut.lock().ok().and_then(|mut cut| cut.take());
+        let cut = state.cut.lock().take();
         let disk = match (cut, power_fails) {
             (Some(disk), _) => disk,
             (None, Some(seed)) => state.disk.crash(seed),

@@ -1,7 +1,7 @@
 //! The software on a machine: a member, from its data directory to serving, until it stops or its host is crashed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -26,6 +26,7 @@ use kvd_storage::space::{Level, SpaceWatch};
 use kvd_telemetry::metrics::{Meters, Metrics, TlsMeters};
 use kvd_telemetry::traces::Traces;
 use kvd_tls::{Acceptor, Connector};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
@@ -310,13 +311,13 @@ pub(super) fn peer_url(index: usize, encrypted: bool) -> Vec<String> {
 }
 
 fn sync_delay(state: &Mutex<MachineState>) -> Duration {
-    let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut state = state.lock();
     let most = state.sync_ms;
     Duration::from_millis(state.rng.random_range(0..=most))
         + state.added_delay(state.log_stalls_until)
 }
 
 fn checkpoint_delay(state: &Mutex<MachineState>) -> Duration {
-    let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+    let state = state.lock();
     state.added_delay(state.checkpoints_stall_until)
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
 
 use super::{History, ReadError};
 use crate::checkpoint::BlockId;
@@ -95,6 +97,6 @@ impl History {
     }
 
     pub(super) fn damaged(&self) -> MutexGuard<'_, BTreeSet<BlockId>> {
-        self.damaged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.damaged.lock()
     }
 }

@@ -4,7 +4,7 @@
 //! would go unseen, and for ever so once the sender's history hash replaced the receiver's. So the receiver extends its
 //! own history hash over every record it is sent, and must arrive at the sender's.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::Meta;
@@ -12,6 +12,7 @@ use kvd_core::compression::Dictionaries;
 use kvd_core::ids::Revision;
 use kvd_core::snapshot::history_after;
 use kvd_core::view::View;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::SnapshotError;
 
@@ -39,7 +40,7 @@ impl Offer {
 
     fn lock(&self) -> MutexGuard<'_, Option<(Revision, u64)>> {
         // A panic aborts the process; either way the content is whole.
-        self.made.lock().unwrap_or_else(PoisonError::into_inner)
+        self.made.lock()
     }
 }
 

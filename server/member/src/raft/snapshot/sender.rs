@@ -1,8 +1,8 @@
 //! The sending side: a reader thread reads a pinned View piece by piece, at a limited rate.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +12,7 @@ use kvd_core::snapshot::Capture;
 use kvd_core::view::{Access, ReadError};
 use kvd_proto::peer as wire_peer;
 use openraft::alias::SnapshotOf;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -63,7 +64,7 @@ struct OnItsWay {
 
 impl Drop for OnItsWay {
     fn drop(&mut self) {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         all.retain(|other| !Arc::ptr_eq(&other.sent_bytes, &self.transfer.sent_bytes));
     }
 }
@@ -87,13 +88,13 @@ impl Sender {
 
     /// The transfers in progress.
     pub(crate) fn on_their_way(&self) -> Vec<Transfer> {
-        self.on_their_way.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.on_their_way.lock().clone()
     }
 
     fn on_its_way(&self, target: MemberId, index: Index) -> OnItsWay {
         let (all, sent_bytes) = (Arc::clone(&self.on_their_way), Arc::default());
         let transfer = Transfer { target, index, sent_bytes };
-        all.lock().unwrap_or_else(PoisonError::into_inner).push(transfer.clone());
+        all.lock().push(transfer.clone());
         OnItsWay { all, transfer }
     }
 

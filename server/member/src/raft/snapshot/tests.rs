@@ -43,14 +43,14 @@ fn sent() -> Vec<Result<Bytes, Status>> {
 /// Stores that block while they create a new one, until the test lets them go on.
 struct Busy {
     begun: mpsc::Sender<()>,
-    go_on: std::sync::Mutex<std::sync::mpsc::Receiver<()>>,
+    go_on: parking_lot::Mutex<std::sync::mpsc::Receiver<()>>,
     stores: MemStores,
 }
 
 impl Stores for Busy {
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
         self.begun.blocking_send(()).unwrap();
-        self.go_on.lock().unwrap().recv().unwrap();
+        self.go_on.lock().recv().unwrap();
         self.stores.create()
     }
 
@@ -95,7 +95,7 @@ impl Stores for Busy {
 async fn a_turn_lasts_as_long_as_its_thread_works() {
     let (begun, mut begins) = mpsc::channel(1);
     let (go_on, told) = std::sync::mpsc::channel();
-    let stores = Busy { begun, go_on: std::sync::Mutex::new(told), stores: MemStores::new() };
+    let stores = Busy { begun, go_on: parking_lot::Mutex::new(told), stores: MemStores::new() };
     let (log, _flusher) = log_lane::open_for_tests();
     let readers = ReaderPool::new(Threads::Os);
     let installer = Installer::new(Arc::new(stores), log, readers, Options::DEFAULT);

@@ -1,9 +1,10 @@
 //! Figures of encrypted connections and their certificates.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -50,7 +51,7 @@ impl TlsMeters {
         };
         let owner = owner.chars().take(OWNER_CHARACTERS_MAX).map(plain).collect();
         let labels = [("owner", owner), ("fault", fault.chars().map(plain).collect())];
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = self.warned.lock();
         if warned.len() >= WARNINGS_MAX && !warned.contains_key(&labels) {
             return false;
         }
@@ -60,7 +61,7 @@ impl TlsMeters {
 
     /// Forgets the weak certificates that were last seen before this time.
     pub fn forget_warnings(&self, before: i64) {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = self.warned.lock();
         for (labels, _) in warned.extract_if(.., |_, seen| *seen < before) {
             self.warnings.remove(&labels);
         }
