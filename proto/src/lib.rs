@@ -1,7 +1,7 @@
 //! The protocol buffers: etcd's client services, the standard health service and kvd's own services, as Rust types,
 //! clients and server traits.
 //!
-//! Every name, number and type of etcd's client services is the same as etcd's; `tests/wire.rs` compares them with the
+//! Every name, number and type of etcd's client services is the same as etcd's; a test compares them with a
 //! table. Keys and values are [`bytes::Bytes`], slices of the message in which they arrived. The messages are not
 //! interpreted here.
 

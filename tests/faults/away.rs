@@ -49,7 +49,7 @@ fn a_follower_that_was_away_is_sent_what_changed() -> anyhow::Result<()> {
 
     // With an empty disk, the member would be refused; with a broken state, it fetches the whole state.
     cluster.member(follower).kill()?;
-    crate::start::damage_states(cluster.members()[follower].data_dir())?;
+    crate::faults::start::damage_states(cluster.members()[follower].data_dir())?;
     let before = sent_bytes(&cluster)?;
     cluster.member(follower).restart()?;
     Caller::new(&endpoints[follower..=follower])?.get("a")?;

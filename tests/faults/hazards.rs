@@ -13,7 +13,7 @@ use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::short_log;
 use kvd_tests::values::noise;
 
-use crate::start::damage_states;
+use crate::faults::start::damage_states;
 
 /// Ten times as long as an idle log waits before it records the committed position.
 const IDLE_FOR_SURE: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use kvd_tests::fault::metrics::forget_log;
 use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::values::noise;
 
-use crate::start::damage_states;
+use crate::faults::start::damage_states;
 
 const FORCE: &str = "--force-new-cluster";
 

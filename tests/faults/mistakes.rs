@@ -9,8 +9,8 @@ use kvd_kit::cluster::{Cluster, Program};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::refusal::Refusal;
 
-use crate::one_history::copy;
-use crate::start::set;
+use crate::faults::one_history::copy;
+use crate::faults::start::set;
 
 fn cluster(count: usize) -> anyhow::Result<(Cluster, Caller)> {
     let cluster = Cluster::start(&Program::kvd()?, count, &[])?;

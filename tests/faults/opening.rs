@@ -13,7 +13,7 @@ use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::forget_log;
 use kvd_tests::values::noise;
 
-use crate::start::{one, start_again};
+use crate::faults::start::{one, start_again};
 
 /// A killed cluster of one member with some data, and its data directory.
 fn killed() -> anyhow::Result<(Cluster, PathBuf)> {

@@ -16,7 +16,7 @@ use kvd_tests::fault::metrics::write_until;
 use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::values::noise;
 
-use crate::start::{Undo, damage_states, flip, log_end, segments};
+use crate::faults::start::{Undo, damage_states, flip, log_end, segments};
 
 /// Three members, each with a checkpoint and with the key `k`.
 fn three() -> anyhow::Result<(Cluster, Caller)> {

@@ -15,7 +15,7 @@ use kvd_tests::fault::short_log;
 use kvd_tests::http::{Answer, ask};
 use tonic::Code;
 
-use crate::start::damage_states;
+use crate::faults::start::damage_states;
 
 /// The response of `/readyz`, once the member is alive. Fails if the member is ready.
 fn alive_but_unready(url: &str) -> anyhow::Result<Answer> {

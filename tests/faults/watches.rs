@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::join::Kvctl;
+use crate::faults::join::Kvctl;
 
 /// Watches, first on one stream, then each on its own.
 const MANY: usize = 10_000;

@@ -6,6 +6,7 @@
 mod addresses;
 mod backlog;
 mod balancers;
+mod chaos;
 mod console;
 mod control_plane;
 mod crowd;
@@ -37,3 +38,13 @@ mod succession;
 mod unready;
 mod volumes;
 mod writer;
+
+#[path = "../client/lab.rs"]
+mod client;
+#[path = "../kvctl/lab.rs"]
+mod kvctl;
+
+/// The server for those tests of kvctl and of the client that several tiers share.
+fn server() -> anyhow::Result<kvd_kit::cluster::Program> {
+    kvd_kit::cluster::Program::kvd()
+}

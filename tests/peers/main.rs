@@ -7,6 +7,7 @@ mod adopt;
 mod auth;
 mod backups;
 mod certificates;
+mod chaos;
 mod chart;
 mod clients;
 mod console;
@@ -19,11 +20,13 @@ mod http;
 mod installers;
 mod kubeadm;
 mod kubernetes;
+mod kvbench;
 mod manual;
 mod metrics;
 mod migrate;
 mod moves;
 mod openssl;
+mod porcupine;
 mod prometheus;
 mod reclaim;
 mod revisions;
@@ -36,3 +39,13 @@ mod tls;
 mod traces;
 mod upgrade;
 mod v2_store;
+
+#[path = "../client/peers.rs"]
+mod client;
+#[path = "../kvctl/peers.rs"]
+mod kvctl;
+
+/// The server for those tests of kvctl and of the client that several tiers share.
+fn server() -> anyhow::Result<kvd_kit::cluster::Program> {
+    kvd_kit::cluster::Program::etcd()
+}

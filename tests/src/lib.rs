@@ -12,6 +12,7 @@
 pub mod auth;
 pub mod backups;
 pub mod browser;
+pub mod chaos;
 pub mod etcd_client;
 pub mod etcdctl;
 pub mod fault;

@@ -8,6 +8,8 @@
 mod device;
 mod router;
 mod switch;
+#[cfg(test)]
+mod tests;
 
 use std::ffi::OsString;
 use std::fs::File;

@@ -44,10 +44,10 @@
 //!
 //! # Its own tests
 //!
-//! - `cargo test -p kvd-check`: planted violations (`tests/check/planted`), each reported as its kind; ten thousand correct
+//! - `cargo tools`: planted violations (`tests/check/planted`), each reported as its kind; ten thousand correct
 //!   generated histories without a report; the search compared with the certificate.
 //! - `KVD_RUNS=100000` checks more histories, `KVD_SEED=7` prints one.
-//! - `cargo run --release -p kvd-check --example million` prints how long a million operations take.
+//! - `cargo bench -p kvd-check --bench million` prints how long a million operations take.
 //!
 //! # Rules for workloads
 //!

@@ -61,7 +61,12 @@ pub fn kvctl() -> anyhow::Result<PathBuf> {
 
 /// kvd-chaos, built from this tree.
 pub fn kvd_chaos() -> anyhow::Result<PathBuf> {
-    Ok(built()?.join("kvd-chaos"))
+    Ok(built_tools()?.join("kvd-chaos"))
+}
+
+/// kvbench, built from this tree.
+pub fn kvbench() -> anyhow::Result<PathBuf> {
+    Ok(built_tools()?.join("kvbench"))
 }
 
 /// A file that `tests/install` installs, by its path in [`tools`].
@@ -146,11 +151,18 @@ fn without_variables(program: impl AsRef<OsStr>, prefixes: &[&str]) -> Command {
 /// The directory of kvd and kvctl, after cargo has brought both up to date once for this process.
 fn built() -> anyhow::Result<&'static Path> {
     static BUILT: OnceLock<anyhow::Result<PathBuf>> = OnceLock::new();
-    BUILT.get_or_init(build).as_deref().map_err(|error| anyhow!("{error:#}"))
+    BUILT.get_or_init(|| build(["kvd", "kvctl"])).as_deref().map_err(|error| anyhow!("{error:#}"))
 }
 
-/// A test cannot depend on another package's program, so `cargo test -p kvd-client` alone would test an old kvd.
-fn build() -> anyhow::Result<PathBuf> {
+/// The same for the tools, which the first tier does not build. They start the programs beside them.
+fn built_tools() -> anyhow::Result<&'static Path> {
+    static BUILT: OnceLock<anyhow::Result<PathBuf>> = OnceLock::new();
+    let tools = BUILT.get_or_init(|| built().and_then(|_| build(["kvd-chaos", "kvbench"])));
+    tools.as_deref().map_err(|error| anyhow!("{error:#}"))
+}
+
+/// A test cannot depend on another package's program, so it would otherwise test an old kvd.
+fn build(programs: [&str; 2]) -> anyhow::Result<PathBuf> {
     // A test is `<target>/<profile>/deps/<test>`.
     let test = env::current_exe()?;
     let directory = test.ancestors().nth(2).context("a test is in a profile's directory")?;
@@ -158,8 +170,8 @@ fn build() -> anyhow::Result<PathBuf> {
     let profile = directory.file_name().filter(|name| *name != "debug");
     let mut build = cargo();
     // With a test among the targets, cargo chooses the features of `cargo test --workspace`, and reuses its build.
-    build.args(["build", "--workspace", "--bin", "kvd", "--bin", "kvctl", "--bin", "kvd-chaos"]);
-    build.args(["--test", "demo"]);
+    build.args(["build", "--workspace", "--test=tidy"]);
+    build.args(programs.map(|name| format!("--bin={name}")));
     build.arg("--profile").arg(profile.unwrap_or(OsStr::new("test")));
     build.arg("--target-dir").arg(target).stderr(Stdio::piped());
     let mut cargo = build.spawn().context("running cargo")?;
@@ -170,7 +182,7 @@ fn build() -> anyhow::Result<PathBuf> {
             writeln!(io::stderr(), "{line}")?;
         }
     }
-    ensure!(cargo.wait()?.success(), "kvd and kvctl do not build; see cargo's output");
+    ensure!(cargo.wait()?.success(), "{programs:?} do not build; see cargo's output");
     Ok(directory.to_owned())
 }
 

@@ -37,16 +37,6 @@ pub enum Script<'a> {
     Scene(&'a str),
 }
 
-/// Whether so much time passes in this scene that it belongs to the gate, and not to the first tier.
-#[must_use]
-pub fn is_long(scene: &str) -> bool {
-    [
-        "diverged::a_rebuild_is_forgotten_after_long_agreement",
-        "diverged::nobody_is_accused_of_living",
-    ]
-    .contains(&scene)
-}
-
 /// Why a seed failed.
 #[derive(Clone, Debug)]
 pub struct Failure {

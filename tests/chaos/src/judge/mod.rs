@@ -6,6 +6,8 @@
 //!
 //! Two checkers give a verdict on each part: the search of `kvd-check`, and Porcupine. Each has its own models.
 
+#[cfg(test)]
+mod agreement;
 mod explain;
 mod groups;
 mod history;

@@ -1,0 +1,138 @@
+//! `cluster recover` continues with the survivor that has the most, only without a quorum, and only once.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use kvd_kit::cluster::Cluster;
+use kvd_kit::{running, wait};
+
+use crate::kvctl::support::{KVCTL, bare, kvctl, works};
+
+/// The output on both streams, or that as an error.
+fn run(endpoints: &[String], words: &str) -> Result<String> {
+    let mut kvctl = bare(*KVCTL);
+    kvctl.args(["--endpoints", &endpoints.join(",")]).args(words.split(' '));
+    let output = running::output(&mut kvctl, b"")?;
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(output.status.success(), "{said}");
+    Ok(said)
+}
+
+fn refuses(endpoints: &[String], words: &str, reason: &str) -> Result<()> {
+    wait::ok(reason, || {
+        let said = run(endpoints, words);
+        ensure!(said.as_ref().is_err_and(|it| it.to_string().contains(reason)), "{said:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_survivor_with_the_most_continues() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 5, &[])?;
+    let urls = cluster.endpoints();
+    let [right, behind] = [0, 1].map(|at| cluster.members()[at].data_dir().to_owned());
+    let in_directory =
+        |directory: &std::path::Path| format!("cluster recover --data-dir={}", directory.display());
+    refuses(&urls, &format!("{} --yes", in_directory(&right)), "a quorum answers")?;
+
+    cluster.member(1).kill()?;
+    wait::ok("a write", || run(&urls[..1], "put last write"))?;
+    // As the last leader, m0 would send the write to m1 after its return. So m2 leads, and ends last.
+    wait::until("m2 leads", || {
+        let list = run(&urls[..1], "member list")?;
+        let id =
+            list.lines().find(|line| line.contains(", m2,")).and_then(|it| it.split(',').next());
+        let _or_leads_already = run(&urls, &format!("move-leader {}", id.unwrap_or_default()));
+        let status = run(&urls[2..3], "endpoint status")?;
+        Ok(status.split(", ").any(|field| field == "true"))
+    })?;
+    [4, 3, 2].into_iter().try_for_each(|member| cluster.member(member).kill())?;
+    cluster.member(1).spawn()?;
+    wait::ok("the survivors are compared", || {
+        let said = run(&urls[..2], "cluster recover")?;
+        ensure!(said.contains("m0 has the most") && said.contains("m1: revision"), "{said}");
+        Ok(())
+    })?;
+    refuses(&urls[..2], &in_directory(&right), "add --yes")?;
+    refuses(
+        &urls[..2],
+        &format!("{} --yes", in_directory(&behind)),
+        "not the data directory of m0",
+    )?;
+
+    run(&urls[..2], &format!("{} --yes", in_directory(&right)))?;
+    assert_eq!(run(&urls[..1], "get last")?, "last\nwrite\n");
+    assert_eq!(run(&urls[..1], "member list")?.lines().count(), 1);
+    for directory in [right, behind] {
+        let mut names = fs::read_dir(directory.join("member"))?.flatten();
+        ensure!(!names.any(|file| file.file_name().to_string_lossy().starts_with("RECOVER")));
+    }
+    Ok(())
+}
+
+#[test]
+fn it_needs_no_login_and_works_again_without_a_restart() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 2, &[])?;
+    let own = &cluster.endpoints()[..1];
+    let data_dir = cluster.members()[0].data_dir().display();
+    let recover = format!("cluster recover --yes --data-dir={data_dir}");
+    cluster.member(1).kill()?;
+    wait::ok("the member continues", || run(own, &recover))?;
+
+    let place = cluster.place()?;
+    run(own, &format!("member add {} --peer-urls={}", cluster.next_name(), place.peer_url()))?;
+    let added = cluster.join(&place, &[0], &[])?;
+    cluster.members()[added].wait_ready()?;
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        run(own, words)?;
+    }
+    cluster.member(added).kill()?;
+    wait::ok("the member continues again", || run(own, &recover))?;
+    run(own, "--user=root:secret put k v").map(drop)
+}
+
+#[test]
+fn the_doctor_needs_no_quorum_with_users_on() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 3, &[])?;
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        works(kvctl(&cluster).args(words.split(' ')))?;
+    }
+    (1..3).try_for_each(|member| cluster.member(member).kill())?;
+    let living = cluster.endpoints().remove(0);
+    wait::ok("the doctor finds the quorum lost", || {
+        let mut doctor = bare(*KVCTL);
+        doctor.args([
+            "doctor",
+            "--user=root:secret",
+            "--command-timeout=1s",
+            "--endpoints",
+            &living,
+        ]);
+        let text = String::from_utf8(running::output(&mut doctor, b"")?.stdout)?;
+        ensure!(text.starts_with("problem: the quorum is lost: 1 of 3"), "{text}");
+        ensure!(text.contains("is alive") && !text.contains("does not answer"), "{text}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_backup_with_later_writes_is_not_given_up_unseen() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let location = format!("file://{}", folder.path().display());
+    let mut cluster =
+        Cluster::start_in_memory(&crate::server()?, 3, &[format!("--backup-to={location}")])?;
+    let urls = cluster.endpoints();
+    cluster.member(2).kill()?;
+    wait::ok("a write", || run(&urls[..2], "put late write"))?;
+    let restored = folder.path().join("restored");
+    let restore = format!("snapshot restore {location} --at=2 --data-dir={}", restored.display());
+    wait::ok("the backup has it", || run(&urls, &restore))?;
+    (0..2).try_for_each(|member| cluster.member(member).kill())?;
+    cluster.member(2).spawn()?;
+
+    let recover =
+        format!("cluster recover --yes --data-dir={}", cluster.members()[2].data_dir().display());
+    refuses(&urls[2..], &recover, "Add --backups")?;
+    refuses(&urls[2..], &format!("{recover} --backups={location}"), "the backup has more")?;
+    run(&urls[2..], &format!("{recover} --without-backups")).map(drop)
+}
