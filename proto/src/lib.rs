@@ -7,8 +7,7 @@
 
 mod codec;
 
-/// Declares the module of a package. Its content is generated. The documentation comes from the .proto files, where not
-/// every field needs a comment.
+/// Declares the module of a package. `tests/generated.rs` generates its content.
 macro_rules! wire {
     ($(#[$doc:meta])* $module:ident = $name:literal) => {
         $(#[$doc])*
@@ -22,7 +21,7 @@ macro_rules! wire {
             reason = "generated from the .proto files, which say what each item is"
         )]
         pub mod $module {
-            include!(concat!(env!("OUT_DIR"), "/", $name, ".rs"));
+            include!(concat!("generated/", $name, ".rs"));
         }
     };
 }
@@ -50,7 +49,7 @@ wire! {
 
 /// The descriptors of all files, as a `google.protobuf.FileDescriptorSet`, for code that handles messages by their
 /// names.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 pub use codec::Codec;
 

@@ -35,10 +35,11 @@ pub(crate) fn files() -> Vec<File> {
     files
 }
 
-/// The Rust files among them.
+/// The Rust files among them, except generated code.
 pub(crate) fn rust_files() -> Vec<File> {
     let mut files = files();
     files.retain(|file| Path::new(&file.path).extension().is_some_and(|ext| ext == "rs"));
+    files.retain(|file| !file.path.starts_with("proto/src/generated/"));
     files
 }
 

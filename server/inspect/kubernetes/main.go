@@ -1,6 +1,7 @@
 // Prints objects.proto: descriptors of the objects that Kubernetes stores as protocol buffers.
 //
 //	go run . >objects.proto
+//	KVD_RECORD=1 cargo tools is_current
 //
 // Kubernetes' own .proto files do not say how an object looks as JSON, so this reads its Go types. The result differs
 // from those files in three ways, which ../src/kubernetes/decode.rs relies on:

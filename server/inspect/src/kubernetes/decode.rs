@@ -15,8 +15,8 @@ use super::{Head, Kind};
 const UNKNOWN: &str = "fieldsUnknownToKvd";
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    let descriptors = include_bytes!(concat!(env!("OUT_DIR"), "/objects.bin"));
-    DescriptorPool::decode(&descriptors[..]).expect("the build script has checked them")
+    let descriptors = include_bytes!("../../kubernetes/objects.bin");
+    DescriptorPool::decode(&descriptors[..]).expect("a test has generated them")
 });
 
 /// All fields of an object; `None` if its kind is unknown, or if it is malformed.
