@@ -93,7 +93,10 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(crate) const fn new<C: Run>(name: &'static str) -> Self {
-        Self { name, syntax: C::augment_args, start: start::<C> }
+        // Unit tests only parse command lines. Without this reference, their program has no code of the commands.
+        let start =
+            if cfg!(test) { |_: &_, _| unreachable!("tests start kvctl") } else { start::<C> };
+        Self { name, syntax: C::augment_args, start }
     }
 
     pub(crate) const fn local<C: RunLocally>(name: &'static str) -> Self {
