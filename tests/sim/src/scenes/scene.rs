@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use kvd_core::command::RangeQuery;
 use kvd_core::ids::MemberId;
 use kvd_core::range::KeyRange;
@@ -260,10 +261,12 @@ impl Scene {
         call: impl Future<Output = T> + Send + 'static,
     ) -> T {
         let (answer, mut answered) = oneshot::channel();
-        self.sim.client(format!("asker-{}", self.sim.elapsed().as_nanos()), async move {
+        // Boxed, so that the runtime is compiled once and not for each call.
+        let asker: BoxFuture<'_, turmoil::Result> = Box::pin(async move {
             let _waited_for = answer.send(call.await);
             Ok(())
         });
+        self.sim.client(format!("asker-{}", self.sim.elapsed().as_nanos()), asker);
         let deadline = self.sim.elapsed() + PATIENCE;
         loop {
             self.step();
