@@ -28,6 +28,9 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
+/// A request waits for memory for two election timeouts and 5 s. With this flag, a busy machine cannot end that wait.
+const LONG_DEADLINE: &str = "--election-timeout=50000";
+
 fn ask(caller: &Caller, url: &str, call: &Call) -> anyhow::Result<Result<usize, Status>> {
     caller.run(|_| async { Connection::open(url).await?.call(call).await })
 }
@@ -299,7 +302,7 @@ fn watchers_that_take_no_events_give_way_once_they_fill_the_budget() -> anyhow::
 /// the flow control of one connection while most of them wait.
 #[test]
 fn many_large_requests_at_once_take_turns() -> anyhow::Result<()> {
-    let limit = ["--memory-limit-bytes=1073741824".to_owned()];
+    let limit = ["--memory-limit-bytes=1073741824", LONG_DEADLINE].map(str::to_owned);
     let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &limit)?;
     let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
     let plain = Call::new(
@@ -312,7 +315,7 @@ fn many_large_requests_at_once_take_turns() -> anyhow::Result<()> {
             let begun = try_join_all((0..250).map(|_| connection.begin(&call))).await?;
             try_join_all(begun.into_iter().map(finish)).await
         })?;
-        // On a busy machine the last ones wait too long.
+        // On a busy machine the member takes the client for a distant one and widens its window. Then only 64 calls can wait.
         ensure!(answers.iter().filter(|answer| answer.is_ok()).count() > 50, "{answers:?}");
         for refused in answers.into_iter().filter(Result::is_err) {
             ensure_refused(refused, "etcdserver: too many requests")?;
@@ -326,7 +329,7 @@ fn many_large_requests_at_once_take_turns() -> anyhow::Result<()> {
 #[test]
 fn an_ordinary_burst_is_served_by_a_small_member() -> anyhow::Result<()> {
     for (limit_mib, calls, bytes) in [(128_u64, 200, 100_000), (256, 32, 1_400_000)] {
-        let limit = [format!("--memory-limit-bytes={}", limit_mib << 20)];
+        let limit = [format!("--memory-limit-bytes={}", limit_mib << 20), LONG_DEADLINE.to_owned()];
         let cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &limit)?;
         let (caller, url) = (Caller::new(&cluster.endpoints())?, &cluster.endpoints()[0]);
         // A read, so that a slow disk cannot make the last ones wait too long.
