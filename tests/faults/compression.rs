@@ -138,7 +138,7 @@ fn a_snapshot_has_no_value_that_was_compacted_away() -> Result<()> {
     save.args(["--endpoints", &cluster.endpoints()[0], "snapshot", "save"]).arg(&file);
     ensure!(save.output()?.status.success());
     let saved = fs::read(&file)?;
-    let has = |password: &[u8]| saved.windows(password.len()).any(|it| it == password);
+    let has = |password: &[u8]| memchr::memmem::find(&saved, password).is_some();
     ensure!(has(b"present") && !has(b"RETIRED"), "the snapshot has an old password");
     kvd_tests::snapshot::restore(&programs::kvctl()?, &file, directory.path(), &[]).map(drop)
 }

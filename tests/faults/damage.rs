@@ -271,8 +271,9 @@ fn a_deleted_secret_leaves_the_state_with_a_defragmentation() -> Result<()> {
     let data_dir = directories(&cluster).remove(0);
     let secret = "the old password";
     let has_secret = || {
-        let has_it =
-            |path| fs::read(path).is_ok_and(|it| it.windows(16).any(|it| it == secret.as_bytes()));
+        let has_it = |path| {
+            fs::read(path).is_ok_and(|it| memchr::memmem::find(&it, secret.as_bytes()).is_some())
+        };
         anyhow::Ok(files_below(&state_dir(&data_dir)?)?.into_iter().any(has_it))
     };
     for number in 0..20 {

@@ -3,9 +3,10 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use anyhow::{Context as _, Result, ensure};
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 /// Bytes of an [`object`].
@@ -14,15 +15,17 @@ pub const OBJECT_BYTES: usize = 12_000;
 /// A value that cannot be compressed, and that resembles no other.
 pub fn noise(bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
-    rand::make_rng::<StdRng>().fill(&mut value[..]);
+    rand::make_rng::<SmallRng>().fill(&mut value[..]);
     value
 }
 
 /// A value that differs in a few bytes from every fifth other one, as the pods of five workloads do.
 pub fn object(number: u64) -> Vec<u8> {
-    let mut workload = StdRng::seed_from_u64(number % 5);
-    let mut value: Vec<u8> =
-        (0..OBJECT_BYTES).map(|_| workload.random_range(b'a'..=b'z')).collect();
+    static WORKLOADS: LazyLock<[Vec<u8>; 5]> = LazyLock::new(|| {
+        let mut random = SmallRng::seed_from_u64(0);
+        [(); 5].map(|()| (0..OBJECT_BYTES).map(|_| random.random_range(b'a'..=b'z')).collect())
+    });
+    let mut value = WORKLOADS[(number % 5) as usize].clone();
     value[100..120].copy_from_slice(format!("{number:020}").as_bytes());
     value
 }
@@ -58,8 +61,8 @@ pub fn flip_text(dir: &Path, text: &str) -> Result<()> {
     let mut flipped = 0;
     for path in files_below(dir)? {
         let (bytes, file) = (fs::read(&path)?, fs::File::options().write(true).open(&path)?);
-        for (at, _) in (0..).zip(bytes.windows(text.len())).filter(|it| it.1 == text.as_bytes()) {
-            file.write_all_at(&[text.as_bytes()[0] ^ 1], at)?;
+        for at in memchr::memmem::find_iter(&bytes, text) {
+            file.write_all_at(&[text.as_bytes()[0] ^ 1], at as u64)?;
             flipped += 1;
         }
     }

@@ -216,10 +216,10 @@ fn correct_data(path: &Path) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     let length = file.metadata()?.len();
     let correct = |segments: Range<u64>| {
-        let mut segment = Vec::new();
+        let mut segment = vec![0; SEGMENT_BYTES];
         for begin in segments.map(|number| number * SEGMENT_BYTES as u64) {
             let left = usize::try_from(length - begin).unwrap_or(usize::MAX);
-            segment.resize(SEGMENT_BYTES.min(left), 0);
+            segment.truncate(left);
             file.read_exact_at(&mut segment, begin)?;
             for at in flips::correct(&mut segment) {
                 let offset = begin + at as u64;
