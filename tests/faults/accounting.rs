@@ -1,57 +1,32 @@
 //! What one member tells about the load and the leaders of all: the calls Load and Survey.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
-use kvd_kit::cluster::{Cluster, Program, loopback_address, loopback_network};
-use kvd_kit::{settings, wait};
+use kvd_kit::cluster::{Cluster, Program, loopback_address};
+use kvd_kit::wait;
 use kvd_proto::etcdserverpb::auth_client::AuthClient;
 use kvd_proto::etcdserverpb::cluster_client::ClusterClient;
 use kvd_proto::etcdserverpb::kv_client::KvClient;
 use kvd_proto::etcdserverpb::lease_client::LeaseClient;
 use kvd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvd_proto::etcdserverpb::watch_client::WatchClient;
-use kvd_proto::etcdserverpb::watch_request::RequestUnion;
-use kvd_proto::etcdserverpb::{self as etcd, WatchResponse};
+use kvd_proto::etcdserverpb::{self as etcd};
 use kvd_proto::insight::insight_client::InsightClient;
-use kvd_proto::insight::{self as pb, LoadReply, LoadRequest, SurveyReply, SurveyRequest};
+use kvd_proto::insight::{self as pb, LoadReply, SurveyReply, SurveyRequest};
 use kvd_proto::v3lockpb::LockRequest;
 use kvd_proto::v3lockpb::lock_client::LockClient;
+use kvd_tests::accounts::{connect, load, signed, watch};
 use kvd_tests::auth::guarded;
 use kvd_tests::fault::caller::Caller;
-use kvd_tests::fault::{bulk, steady};
+use kvd_tests::fault::steady;
 use kvd_tests::http;
 use kvd_tests::process::free_port;
 use kvd_tests::raw::{prefix, put};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Runtime;
-use tokio::task::JoinSet;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status, Streaming};
-
-/// A connection from this address.
-async fn connect(url: &str, from: Ipv4Addr) -> Result<Channel> {
-    Ok(Endpoint::from_shared(url.to_owned())?.local_address(Some(from.into())).connect().await?)
-}
-
-/// A request with a token, unless that is empty.
-fn signed<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    if let Some(token) = token.parse().ok().filter(|_| !token.is_empty()) {
-        request.metadata_mut().insert("token", token);
-    }
-    request
-}
-
-async fn load(channel: &Channel, token: &str, seconds: u32) -> Result<LoadReply, Status> {
-    let request = signed(token, LoadRequest { seconds, limit: 100, at_ms: 0 });
-    Ok(InsightClient::new(channel.clone()).load(request).await?.into_inner())
-}
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 async fn survey(channel: &Channel, token: &str) -> Result<SurveyReply, Status> {
     let request = signed(token, SurveyRequest {});
@@ -82,25 +57,6 @@ fn of_client(load: &LoadReply, user: &str, address: Ipv4Addr) -> pb::Usage {
 
 fn of_prefix(load: &LoadReply, prefix: &str) -> pb::Usage {
     load.prefixes.iter().find(|it| it.prefix == prefix).and_then(|it| it.usage).unwrap_or_default()
-}
-
-/// Opens a stream that asks for watches of these keys, and reads the answers.
-async fn watch(
-    channel: Channel,
-    token: &str,
-    keys: Vec<String>,
-) -> Result<Streaming<WatchResponse>> {
-    let count = keys.len();
-    let requests = keys.into_iter().map(|key| {
-        let create = etcd::WatchCreateRequest { key: key.into(), ..Default::default() };
-        etcd::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
-    });
-    let requests = signed(token, stream::iter(requests));
-    let mut responses = WatchClient::new(channel).watch(requests).await?.into_inner();
-    for _ in 0..count {
-        ensure!(responses.message().await?.is_some_and(|it| it.created));
-    }
-    Ok(responses)
 }
 
 #[test]
@@ -310,106 +266,4 @@ fn each_leader_has_the_reason_for_which_it_came() -> Result<()> {
     cluster.member(leader).restart()?;
     ensure_ended(leader, term, "the previous leader's process ended")?;
     ensure_ended(leader, silent, silence)
-}
-
-const MODEST_CLIENTS: usize = 1000;
-
-/// The time between two requests of a modest client.
-const PACE: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy, Debug)]
-enum Vice {
-    Flood,
-    List,
-    Watch,
-}
-
-/// Has a watch, and reads and writes its own key now and then.
-async fn be_modest(channel: Channel, number: usize, rounds: Arc<AtomicUsize>) -> Result<()> {
-    let key = format!("/modest/{number}/key");
-    let mut kv = KvClient::new(channel.clone());
-    tokio::time::sleep(PACE.mul_f64(number as f64 / MODEST_CLIENTS as f64)).await;
-    let _watch = watch(channel, "", vec![format!("{key}/idle")]).await?;
-    let mut pace = tokio::time::interval(PACE);
-    for round in number.. {
-        pace.tick().await;
-        if round % 10 == 0 {
-            kv.put(put(key.clone(), 500)).await?;
-        } else {
-            kv.range(etcd::RangeRequest { key: key.clone().into(), ..Default::default() }).await?;
-        }
-        rounds.fetch_add(1, Ordering::Relaxed);
-    }
-    Ok(())
-}
-
-/// A client that lists or watches too much makes no more requests than a modest one, after its first.
-async fn be_culprit(channel: Channel, vice: Vice) -> Result<()> {
-    let mut kv = KvClient::new(channel.clone());
-    let _watches = match vice {
-        Vice::Watch => {
-            Some(watch(channel, "", (0..500).map(|it| format!("/w/{it}")).collect()).await?)
-        }
-        Vice::Flood | Vice::List => None,
-    };
-    let mut pace = tokio::time::interval(PACE);
-    loop {
-        match vice {
-            Vice::Flood => drop(kv.range(prefix("/nothing/")).await?),
-            Vice::List => drop((pace.tick().await, kv.range(prefix("/many/")).await?)),
-            Vice::Watch => std::future::pending().await,
-        }
-    }
-}
-
-/// `KVD_RUNS=20` makes 20 tries of each vice, and then also demands that each takes at most 5 s.
-#[test]
-fn a_culprit_is_named_first_among_a_thousand_clients() -> Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    let cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &steady())?;
-    let urls = cluster.endpoints();
-    bulk::fill(&Caller::new(&urls)?, "/many/", 2000, 200)?;
-    Runtime::new()?.block_on(async {
-        let networks: Vec<_> = (0..MODEST_CLIENTS / 250).map(|_| loopback_network()).collect();
-        let (mut clients, rounds) = (JoinSet::new(), Arc::new(AtomicUsize::new(0)));
-        for number in 0..MODEST_CLIENTS {
-            let from = format!("{}{}", networks[number / 250], 1 + number % 250).parse()?;
-            let channel = connect(&urls[number % 3], from).await?;
-            clients.spawn(be_modest(channel, number, Arc::clone(&rounds)));
-        }
-        let are_busy = async || Ok(rounds.load(Ordering::Relaxed) >= 2 * MODEST_CLIENTS);
-        wait::until_async("the modest clients are at work", are_busy).await?;
-        let asked = connect(&urls[0], loopback_address()).await?;
-        let first = async || {
-            let first = load(&asked, "", 0).await?.clients.into_iter().next().unwrap_or_default();
-            anyhow::Ok((first.client.unwrap_or_default().address, first.usage.unwrap_or_default()))
-        };
-        let mut former = "127.0.0.1".to_owned();
-        for run in 0..usize::try_from(settings::runs(1))? {
-            for vice in [Vice::List, Vice::Flood, Vice::Watch] {
-                let is_forgotten = async || Ok(first().await?.0 != former);
-                wait::until_async("the last culprit is forgotten", is_forgotten).await?;
-                let (from, begun) = (loopback_address(), Instant::now());
-                let culprit =
-                    tokio::spawn(be_culprit(connect(&urls[(run + 1) % 3], from).await?, vice));
-                former = from.to_string();
-                wait::until_async("the culprit is first", async || Ok(first().await?.0 == former))
-                    .await?;
-                let took = begun.elapsed();
-                eprintln!("{vice:?}: named first after {took:?}");
-                ensure!(settings::chosen_runs().is_none() || took <= Duration::from_secs(5));
-                if matches!(vice, Vice::Watch) && run == 0 {
-                    wait::until_async("its idle watches alone keep it first", async || {
-                        let (address, usage) = first().await?;
-                        Ok(address == former && (usage.requests, usage.watches) == (0, 500))
-                    })
-                    .await?;
-                }
-                culprit.abort();
-            }
-        }
-        ensure!(clients.try_join_next().is_none(), "a modest client has failed");
-        Ok(())
-    })
 }

@@ -11,6 +11,7 @@ mod chaos;
 mod chart;
 mod clients;
 mod console;
+mod culprit;
 mod data_dir;
 mod encryption;
 mod etcdctl;

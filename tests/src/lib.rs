@@ -9,6 +9,7 @@
 //!
 //! `README.md` says how to run the tests.
 
+pub mod accounts;
 pub mod auth;
 pub mod backups;
 pub mod browser;
