@@ -1,4 +1,4 @@
-//! Checks of the source tree itself: dependencies, imports, documents, the shape of files, and mutants.
+//! Checks of the source tree itself: dependencies, imports, documents, the shape of files, mutants, and its size.
 
 mod circles;
 mod dependencies;
@@ -6,3 +6,4 @@ mod documents;
 mod mutants;
 mod shape;
 mod source;
+mod weight;

@@ -78,7 +78,12 @@ pub(crate) fn code_only(text: &str) -> String {
 
 /// The same for a file, without its unit tests.
 pub(crate) fn production_code(file: &File) -> String {
-    code_only(file.text.split("\nmod tests {").next().unwrap_or_default())
+    code_only(without_unit_tests(file))
+}
+
+/// The text of a file up to its unit tests.
+pub(crate) fn without_unit_tests(file: &File) -> &str {
+    file.text.split("\nmod tests {").next().unwrap_or_default()
 }
 
 /// The length of the comment or literal that starts here, or 0.
