@@ -76,11 +76,7 @@ impl Runner {
     /// The violation, and the command that reproduces it.
     pub fn play(&self, script: Script<'_>, seed: u64) -> Result<String, String> {
         let arguments = self.arguments(script, seed);
-        let features = if self.mutant.is_some() { " --features mutants" } else { "" };
-        let again = format!(
-            "cargo run --profile sim -p kvd-sim{features} -- {} --log",
-            arguments.join(" ")
-        );
+        let again = format!("{} {} --log", self.program.display(), arguments.join(" "));
         let failed = |what: String| format!("{what}\nsee it again: {again}");
         let output = self.output(&arguments).map_err(failed)?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
