@@ -22,7 +22,7 @@ const SEEDS: usize = 1000;
 /// slower until `KVD_RECORD=1 cargo sim every_mutant` has written the new ones into this file.
 #[rustfmt::skip]
 const FOUND_BY_SEEDS: &[(&str, u64, &str)] = &[
-    ("answer-before-visible", 4, "WentBack"),
+    ("answer-before-visible", 1, "WentBack"),
     ("answers-not-loaded", 0, "state machine safety"),
     ("apply-not-awaited", 1, "Stale"),
     ("apply-twice", 17, "refused to start: checkpoint store"),
@@ -45,7 +45,7 @@ const FOUND_BY_SEEDS: &[(&str, u64, &str)] = &[
     ("lease-without-slack", 4, "LeaseEarly"),
     ("leases-not-attached", 0, "state machine safety"),
     ("leases-not-loaded", 1, "LeaseLate"),
-    ("nested-needs-nothing", 11, "without a right to it"),
+    ("nested-needs-nothing", 3, "without a right to it"),
     ("no-read-barrier", 1, "Stale"),
     ("old-copy-votes", 16, "leader completeness"),
     ("past-needs-nothing", 3, "without a right to it"),
