@@ -3,7 +3,7 @@
 //! A value that makes no sense ends the test, because a default in its place would pass for the run that was requested.
 
 use std::env;
-use std::ops::Range;
+use std::ops::{Div, Range};
 
 /// `KVD_SEED`: the seed that the caller chose.
 pub fn chosen_seed() -> Option<u64> {
@@ -38,6 +38,17 @@ pub fn seeds(usual: u64) -> Range<u64> {
     }
 }
 
+/// A long search takes one of this many cases, and all of them with `KVD_THOROUGH=1`. The number is odd, so a search
+/// through bytes or bits still meets each position in a word.
+pub fn stride<N: From<u8>>() -> N {
+    N::from(if is_set("KVD_THOROUGH") { 1 } else { 9 })
+}
+
+/// How many of `all` cases a long search takes; see [`stride`].
+pub fn sample<N: From<u8> + Div<Output = N>>(all: N) -> N {
+    all / stride()
+}
+
 /// `KVD_ONLY`: selects the transcripts, mutants or steps of a test that have this text in their names.
 pub fn only() -> Option<String> {
     text("KVD_ONLY")
@@ -45,7 +56,11 @@ pub fn only() -> Option<String> {
 
 /// `KVD_RECORD=1`: a test writes its expected files and reports instead of comparing with them.
 pub fn is_recording() -> bool {
-    number("KVD_RECORD").is_some_and(|value| value != 0)
+    is_set("KVD_RECORD")
+}
+
+fn is_set(name: &str) -> bool {
+    number(name).is_some_and(|value| value != 0)
 }
 
 fn text(name: &str) -> Option<String> {

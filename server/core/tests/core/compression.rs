@@ -17,6 +17,7 @@ use kvd_core::outcome::{Applied, Rejection};
 use kvd_core::range::KeyRange;
 use kvd_core::state::{CompactProgress, Options, State};
 use kvd_core::view::{Access, Converted};
+use kvd_kit::settings;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -440,6 +441,8 @@ fn a_merge_frees_no_block_that_died_before_its_checkpoint() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(settings::sample(256)))]
+
     #[test]
     fn compression_changes_nothing_that_clients_see(steps in proptest::collection::vec(step(), 1..80)) {
         take_all(&steps);

@@ -23,7 +23,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, Test
 use self::steps::{Step, step, step_with_quotas};
 use self::world::World;
 
-/// Number of histories in a run.
+/// Number of histories in a thorough run.
 const CASES: u32 = 400;
 
 /// Number of steps in a history.
@@ -52,7 +52,7 @@ fn compare(
     count: fn(&World) -> usize,
     least: usize,
 ) {
-    let cases = u32::try_from(settings::runs(CASES.into())).unwrap();
+    let cases = u32::try_from(settings::runs(settings::sample(CASES).into())).unwrap();
     let seed = settings::seed();
     let config =
         Config { cases, max_shrink_iters: 4096, failure_persistence: None, ..Config::default() };

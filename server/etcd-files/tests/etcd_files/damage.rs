@@ -14,6 +14,7 @@ use kvd_core::state::{Options, State};
 use kvd_core::view::{Access, record_key};
 use kvd_etcd_files::bbolt::{Layout, PageSize, Pass};
 use kvd_etcd_files::{FileError, Plan, SnapshotFile};
+use kvd_kit::settings;
 use ring::digest;
 
 /// Size of a page, and of the part of a meta page that is used.
@@ -112,7 +113,7 @@ fn every_truncation_is_refused() {
 #[test]
 fn flipped_bits_are_refused() {
     for mut file in [database(), earlier_file()] {
-        for at in 0..file.len() {
+        for at in (0..file.len()).step_by(settings::stride()) {
             let is_read_first = at < 2 * PAGE_BYTES && at % PAGE_BYTES < META_BYTES.max(HEAD_BYTES);
             let bits = if is_read_first { 0..8 } else { at % 8..at % 8 + 1 };
             for bit in bits {

@@ -22,6 +22,7 @@ use kvd_core::view::{Access, View};
 use kvd_etcd_files::bbolt::Db;
 use kvd_etcd_files::buckets::{Import, Imported, OWN};
 use kvd_etcd_files::{Plan, database, names_left_out};
+use kvd_kit::settings;
 use proptest::prelude::*;
 
 use crate::common;
@@ -125,7 +126,7 @@ fn members() -> Membership {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: settings::sample(192), ..ProptestConfig::default() })]
 
     /// A file is as long as planned, whatever it contains and however it is read. A new cluster starts with everything
     /// from the old one except its members, also if only etcd's buckets are left.

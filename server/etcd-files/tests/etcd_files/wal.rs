@@ -105,7 +105,7 @@ fn logs_of_real_etcds_give_their_states() {
 fn every_flipped_bit_is_found() {
     let mut log = with_space(LOGS[0]);
     let whole = entries(&records(&[&log]).unwrap()).unwrap();
-    for at in 0..log.len() {
+    for at in (0..log.len()).step_by(settings::stride()) {
         for bit in 0..8 {
             log[at] ^= 1 << bit;
             let found = records(&[&log]).ok().and_then(|records| entries(&records).ok());

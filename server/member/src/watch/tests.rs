@@ -121,7 +121,7 @@ async fn story(seed: u64) {
 
 #[tokio::test]
 async fn every_watch_sees_each_of_its_events_once() {
-    for seed in kvd_kit::settings::seeds(60) {
+    for seed in kvd_kit::settings::seeds(kvd_kit::settings::sample(90)) {
         let told = std::panic::AssertUnwindSafe(story(seed)).catch_unwind().await;
         assert!(told.is_ok(), "seed {seed}");
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kvd_core::ids::{Index, LogId, MemberId, Term};
+use kvd_kit::settings;
 use kvd_storage::fs::{Disk, OpenMode, SimDisk};
 use kvd_storage::log::{
     Flusher, LogEntry, LogError, LogState, OnDurable, Options, RaftLog, Step, Vote,
@@ -101,7 +102,7 @@ fn each_flipped_bit_is_refused_or_without_effect() {
     let (disk, expected) = small_log(&nonces);
     let (mut refused, mut harmless) = (0, 0);
     for path in segments(&disk) {
-        for bit in 0..disk.file_len(&path).unwrap() * 8 {
+        for bit in (0..disk.file_len(&path).unwrap() * 8).step_by(settings::stride()) {
             let rotten = disk.crash(0);
             rotten.flip_bit(&path, bit).unwrap();
             let what = format!("{} bit {bit}", path.display());
@@ -112,8 +113,8 @@ fn each_flipped_bit_is_refused_or_without_effect() {
             }
         }
     }
-    assert!(refused > 20_000, "{refused} refused");
-    assert!(harmless > 20_000, "{harmless} harmless");
+    assert!(refused > settings::sample(20_000), "{refused} refused");
+    assert!(harmless > settings::sample(20_000), "{harmless} harmless");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kvd_core::checkpoint::conformance::{Content, checkpoint, content};
 use kvd_core::checkpoint::{CheckpointStore, StoreError, Table};
+use kvd_kit::settings;
 use kvd_storage::sled_store::{SledStore, is_opening};
 use tempfile::TempDir;
 
@@ -134,7 +135,7 @@ fn damage_everywhere(
     let (mut sound, mut refused) = (0, 0);
     for file in files(&image) {
         let bytes = fs::read(&file).unwrap();
-        for place in places(&bytes, count) {
+        for place in places(&bytes, count).into_iter().step_by(settings::stride()) {
             let scratch = tempfile::tempdir_in(folder.path()).unwrap();
             let dir = scratch.path().join("state");
             copy(&image, &dir);
@@ -159,7 +160,7 @@ fn flip(bytes: &[u8], place: usize) -> Vec<u8> {
 fn each_flipped_bit_is_corrected() {
     for end in [End::Killed, End::Closed] {
         let (sound, refused) = damage_everywhere(end, FLIPS / 2, flip, "flipped bit");
-        assert!(sound >= FLIPS / 2 && refused == 0);
+        assert!(sound >= settings::sample(FLIPS / 2) && refused == 0);
     }
 }
 
@@ -168,7 +169,7 @@ fn no_changed_byte_loses_anything_silently() {
     let change = |bytes: &[u8], at: usize| [&bytes[..at], &[!bytes[at]], &bytes[at + 1..]].concat();
     for end in [End::Killed, End::Closed] {
         let (sound, refused) = damage_everywhere(end, FLIPS / 2, change, "changed byte");
-        assert!(sound + refused >= FLIPS / 2 && refused > 0);
+        assert!(sound + refused >= settings::sample(FLIPS / 2) && refused > 0);
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::common::feed::limits;
 use crate::common::{SMALL, generate};
 use kvd_check::Summary;
-use kvd_kit::settings::seeds;
+use kvd_kit::settings::{sample, seeds};
 
 /// Histories in a default run; `KVD_RUNS` sets another number, `KVD_SEED` prints one.
 const HISTORIES: u64 = 10_000;
@@ -12,16 +12,16 @@ const HISTORIES: u64 = 10_000;
 #[test]
 fn correct_histories_are_not_accused() {
     let mut total = Summary::default();
-    for seed in seeds(HISTORIES) {
+    for seed in seeds(sample(HISTORIES)) {
         let recorded = generate(seed, SMALL);
-        let shown = recorded.feeds.iter().filter(|_| seeds(HISTORIES).count() == 1);
+        let shown = recorded.feeds.iter().filter(|_| seeds(sample(HISTORIES)).count() == 1);
         shown.for_each(|feed| println!("{feed:?}"));
         let checked = recorded.check(limits());
         let summary = checked.unwrap_or_else(|violation| panic!("KVD_SEED={seed}: {violation}"));
         add(&mut total, &summary);
     }
     println!("{total:#?}");
-    if seeds(HISTORIES).count() < 100 {
+    if seeds(sample(HISTORIES)).count() < 100 {
         return;
     }
     // The histories must contain everything that could be judged wrongly.

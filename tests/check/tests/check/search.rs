@@ -9,7 +9,7 @@ use kvd_check::{
     Bytes, Compare, DeleteRequest, KeyRange, KeyValue, OpId, Outcome, PutRequest, RangeReply,
     RangeRequest, Refusal, Relation, Reply, Request, Target, TxnOp, TxnRequest,
 };
-use kvd_kit::settings::seeds;
+use kvd_kit::settings::{sample, seeds};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -63,7 +63,7 @@ fn windows_of_correct_histories_have_an_order() {
 #[test]
 fn what_the_certificate_accepts_has_an_order() {
     let (mut accepted, mut refused, mut both) = (0, 0, 0);
-    for seed in seeds(3_000) {
+    for seed in seeds(sample(3_000)) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut recorded = generate(seed, SMALL);
         corrupt(&mut recorded, &mut rng);
@@ -80,7 +80,7 @@ fn what_the_certificate_accepts_has_an_order() {
     }
     println!("{accepted} accepted, {refused} refused by the certificate only, {both} by both");
     assert!(
-        seeds(3_000).count() < 3_000 || (accepted > 100 && both > 500),
+        seeds(sample(3_000)).count() < 3_000 || (accepted > 100 && both > 500),
         "{accepted} accepted, {both} refused by both"
     );
 }

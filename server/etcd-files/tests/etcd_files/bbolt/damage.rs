@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvd_etcd_files::bbolt::{Damage, Db, PageSize, ReadError};
+use kvd_kit::settings;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -82,7 +83,7 @@ fn every_truncated_file_is_refused() {
 fn a_flipped_bit_changes_one_entry_at_most() {
     let mut file = file();
     let expected = entries(checked(&file).unwrap());
-    for at in 0..file.len() {
+    for at in (0..file.len()).step_by(settings::stride()) {
         for bit in 0..8 {
             file[at] ^= 1 << bit;
             if let Ok(found) = checked(&file) {

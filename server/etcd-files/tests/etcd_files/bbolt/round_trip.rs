@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvd_etcd_files::bbolt::{Db, PageSize};
+use kvd_kit::settings;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
@@ -53,7 +54,7 @@ fn check(content: &Content, page_size: PageSize, start: &[u8]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(settings::sample(200)))]
 
     #[test]
     fn written_files_are_read(content in content(), size in 0..5usize, start in bytes(1, 5_000)) {
