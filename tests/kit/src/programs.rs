@@ -54,19 +54,26 @@ pub fn kvd() -> anyhow::Result<PathBuf> {
     }
 }
 
-/// kvctl, built from this tree.
+/// kvctl: the one beside `KVD_BINARY`, or else built from this tree.
 pub fn kvctl() -> anyhow::Result<PathBuf> {
-    Ok(built()?.join("kvctl"))
+    beside_kvd("kvctl", built)
 }
 
-/// kvd-chaos, built from this tree.
+/// kvd-chaos, found like [`kvctl`].
 pub fn kvd_chaos() -> anyhow::Result<PathBuf> {
-    Ok(built_tools()?.join("kvd-chaos"))
+    beside_kvd("kvd-chaos", built_tools)
 }
 
-/// kvbench, built from this tree.
+/// kvbench, found like [`kvctl`].
 pub fn kvbench() -> anyhow::Result<PathBuf> {
-    Ok(built_tools()?.join("kvbench"))
+    beside_kvd("kvbench", built_tools)
+}
+
+fn beside_kvd(name: &str, build: fn() -> anyhow::Result<&'static Path>) -> anyhow::Result<PathBuf> {
+    match env::var_os("KVD_BINARY").map(|kvd| workspace().join(kvd).with_file_name(name)) {
+        Some(program) if program.exists() => Ok(program),
+        _ => Ok(build()?.join(name)),
+    }
 }
 
 /// A file that `tests/install` installs, by its path in [`tools`].
