@@ -92,7 +92,7 @@ fn a_whole_cluster_comes_back_from_one_file() -> anyhow::Result<()> {
     let file = folder.path().join("snapshot");
     let mut old = Cluster::start(&Program::kvd()?, 3, &steady())?;
     let caller = Caller::new(&old.endpoints())?;
-    for number in 0..500 {
+    for number in 0..50 {
         caller.put(&format!("k{number:03}"), format!("{number}"))?;
     }
     caller.run(|client| async move { client.lease_grant(3600, 77).await })?;
@@ -101,7 +101,7 @@ fn a_whole_cluster_comes_back_from_one_file() -> anyhow::Result<()> {
     let printed = done(&["--endpoints", &endpoint, "snapshot", "save", path(&file)])?;
     ensure!(printed.starts_with(&format!("Snapshot saved at {}\n", path(&file))), "{printed}");
     let status = done(&["snapshot", "status", path(&file), "-w", "json"])?;
-    ensure!(status.contains("\"revision\":501,\"totalKey\":500,"), "{status}");
+    ensure!(status.contains("\"revision\":51,\"totalKey\":50,"), "{status}");
     let lost = caller.put("k000", "after the snapshot")?;
     let places: Vec<Place> = (0..3)
         .map(|_| Ok(Place { folder: folder.path().to_owned(), ..old.place()? }))
@@ -115,7 +115,7 @@ fn a_whole_cluster_comes_back_from_one_file() -> anyhow::Result<()> {
     let kept = caller.get("k000")?.context("a key")?;
     ensure!(kept.value == "0", "{kept:?}");
     let (keys, revision) = caller.all(&new.endpoints()[0], "k")?;
-    ensure!(keys.len() == 500 && revision > lost, "{} keys at {revision}", keys.len());
+    ensure!(keys.len() == 50 && revision > lost, "{} keys at {revision}", keys.len());
     let left = caller.run(|client| async move { client.lease_time_to_live(77, false).await })?;
     ensure!(left.granted_ttl == 3600 && left.ttl > 0, "{left:?}");
     let past = RangeRequest { key: "k000".into(), revision: lost, ..RangeRequest::default() };

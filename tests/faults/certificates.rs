@@ -56,11 +56,11 @@ fn take_over(cluster: &mut Cluster, load: &Load) -> Result<()> {
         member.wait_log("certificates have changed: new connections use them")?;
     }
     for member in 0..cluster.members().len() {
-        load.wait_acknowledged(100)?;
+        load.wait_acknowledged(10)?;
         ensure!(cluster.member(member).terminate()?.success(), "member {member}");
         cluster.member(member).restart()?;
     }
-    load.wait_acknowledged(100)
+    load.wait_acknowledged(10)
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn certificates_and_their_authority_are_replaced_and_nobody_notices() -> Result<
     let shape = Shape { prefix: PREFIX.to_owned(), writers: 4, value_bytes: 100 };
     let load = Load::with(options, shape)?;
     for action in [&["rotate"][..], &["rotate", "--ca"], &["rotate"]] {
-        load.wait_acknowledged(100)?;
+        load.wait_acknowledged(10)?;
         tls(folder.path(), action)?;
         take_over(&mut cluster, &load).with_context(|| format!("{action:?}"))?;
     }

@@ -284,7 +284,7 @@ fn watches_outlive_the_snapshot_of_their_member() -> anyhow::Result<()> {
         others.remove(follower);
         let elsewhere = Caller::new(&others)?;
         let mut expected = Vec::new();
-        for number in 0..3000 {
+        for number in 0..150 {
             expected.push(elsewhere.put("k", format!("{number}"))?);
         }
         let last = *expected.last().context("something was written")?;

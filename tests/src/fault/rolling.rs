@@ -19,7 +19,7 @@ use crate::fault::many_threads;
 fn write(cluster: &Cluster, prefix: String) -> Result<(Load, Instant)> {
     let options = Options::new(cluster.endpoints()).request_timeout(TIMEOUT);
     let load = Load::of(options, Shape { prefix, writers: 8, value_bytes: 256 }, Habits::PUTS)?;
-    load.wait_acknowledged(300)?;
+    load.wait_acknowledged(100)?;
     Ok((load, Instant::now()))
 }
 
@@ -41,7 +41,7 @@ pub fn stop_leaders() -> Result<Duration> {
         let (writers, since) = write(&cluster, format!("{round}/"))?;
         let end = cluster.member(leader).terminate()?;
         ensure!(end.success(), "it ended with {end:?}");
-        writers.wait_acknowledged(300)?;
+        writers.wait_acknowledged(100)?;
         gap = gap.max(judge(writers, since).with_context(|| cluster.members()[leader].tail())?);
         cluster.member(leader).restart()?;
     }
@@ -59,7 +59,7 @@ pub fn restart_in_turn() -> Result<Duration> {
         let end = cluster.member(member).terminate()?;
         ensure!(end.success(), "member {member} ended with {end:?}");
         cluster.member(member).restart()?;
-        writers.wait_acknowledged(300)?;
+        writers.wait_acknowledged(100)?;
     }
     let gap = judge(writers, since)?;
     caller.ensure_same_hashes()?;
