@@ -143,9 +143,8 @@ pub(super) fn put(mut arguments: Arguments) -> Result<pb::PutRequest, String> {
 
 /// Bytes with `#` replaced by a number.
 pub(super) fn counted(bytes: &[u8], count: usize) -> Bytes {
-    let count = count.to_string().into_bytes();
-    let digits = |b: &u8| if *b == b'#' { count.clone() } else { vec![*b] };
-    bytes.iter().flat_map(digits).collect()
+    let parts: Vec<&[u8]> = bytes.split(|byte| *byte == b'#').collect();
+    Bytes::from(parts.join(count.to_string().as_bytes()))
 }
 
 /// A range.
