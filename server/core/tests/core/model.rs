@@ -66,8 +66,10 @@ fn compare(
         Ok(())
     });
     match outcome {
+        // A sample varies more than a thorough run, so it needs only half of its share.
         Ok(()) => assert!(
-            cases < CASES || committed.get() >= least,
+            cases < settings::sample(CASES)
+                || committed.get() >= least / (2 * settings::stride::<usize>() - 1),
             "only {} commands in {cases} histories",
             committed.get()
         ),

@@ -80,7 +80,8 @@ fn what_the_certificate_accepts_has_an_order() {
     }
     println!("{accepted} accepted, {refused} refused by the certificate only, {both} by both");
     assert!(
-        seeds(sample(3_000)).count() < 3_000 || (accepted > 100 && both > 500),
+        seeds(sample(3_000)).count() < sample(3_000)
+            || (accepted > sample(100) && both > sample(500)),
         "{accepted} accepted, {both} refused by both"
     );
 }
