@@ -1,6 +1,12 @@
-//! The README's first command and the help of the subcommands, with the program itself.
+//! The README's first commands and the help of the subcommands, with the program itself.
+
+use std::path::Path;
+use std::process::Stdio;
 
 use kvd_kit::programs;
+use kvd_kit::running::Running;
+use kvd_tests::fault::caller::Caller;
+use rustix::process::Signal;
 
 #[test]
 fn the_demo_passes_all_its_checks() -> anyhow::Result<()> {
@@ -11,6 +17,35 @@ fn the_demo_passes_all_its_checks() -> anyhow::Result<()> {
         assert!(printed.contains(check), "no {check:?} in:\n{printed}");
     }
     Ok(())
+}
+
+#[test]
+fn dev_finds_its_cluster_again_in_its_directory() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    with_dev(directory.path(), |caller| caller.put("kept", "yes"))?;
+    let found = with_dev(directory.path(), |caller| caller.get("kept"))?;
+    assert_eq!(found.map(|kv| kv.value.to_vec()), Some(b"yes".to_vec()));
+    Ok(())
+}
+
+/// Starts `kvd dev`, calls the endpoints that it prints, and stops it as Ctrl-C does.
+fn with_dev<T>(
+    directory: &Path,
+    call: impl FnOnce(&Caller) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut kvd = programs::command(programs::kvd()?);
+    let mut dev =
+        Running::start(kvd.args(["dev", "--data-dir"]).arg(directory).stdout(Stdio::piped()))?;
+    let endpoints = loop {
+        if let Some(urls) = dev.lines(1)?.trim_end().strip_prefix("export ETCDCTL_ENDPOINTS=") {
+            break Vec::from_iter(urls.split(',').map(str::to_owned));
+        }
+    };
+    let result = call(&Caller::new(&endpoints)?)?;
+    dev.signal(Signal::INT)?;
+    let status = dev.finish()?.status;
+    anyhow::ensure!(status.success(), "kvd dev ended with {status}");
+    Ok(result)
 }
 
 #[test]

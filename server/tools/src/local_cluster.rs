@@ -148,22 +148,4 @@ mod tests {
         fs::write(folder.path().join("addresses"), "1 2\n3 x\n").unwrap();
         assert!(ports(folder.path(), 2).is_err());
     }
-
-    #[tokio::test]
-    async fn a_cluster_is_found_again_in_its_folder() {
-        let program = kvd_kit::programs::kvd().unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        for is_first in [true, false] {
-            let mut members = start(&program, 3, folder.path(), false).unwrap();
-            wait_for(&mut members[2]).await.unwrap();
-            let client = client(&members).unwrap();
-            if is_first {
-                client.put("kept", "yes").await.unwrap();
-            } else {
-                let found = client.get("kept").await.unwrap();
-                assert_eq!(found.map(|kv| kv.value.to_vec()), Some(b"yes".to_vec()));
-            }
-            kvd_cluster::stop(members, STOP_MAX);
-        }
-    }
 }
