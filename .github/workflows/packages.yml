@@ -29,9 +29,7 @@ jobs:
       - name: Let root use the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
 
-      - run: tests/install packages
-      - run: server/packaging/build
-      - run: server/packaging/check
+      - run: .ci/run packages
 
       - uses: actions/upload-artifact@v4
         with:

@@ -24,7 +24,7 @@ const SHARED_FILES: [&str; 7] = [
     "fish/vendor_completions.d/kvctl.fish",
 ];
 
-/// The short case. It compiles nothing and installs no Debian, so it takes seconds.
+/// Takes seconds, because it compiles nothing and installs no Debian. `.ci/run packages` does both.
 #[test]
 fn the_programs_of_this_tree_are_packed_and_run() -> Result<()> {
     isolate::in_private_mounts(&[], pack_and_run)
@@ -61,17 +61,6 @@ fn pack_and_run() -> Result<()> {
     ensure!(verdicts.contains("Porcupine, operations: valid"), "{verdicts}");
     debian::check(&packages).context("the Debian package")?;
     image::check(&packages.join(format!("{name}-image.tar")), &stripped).context("the image")
-}
-
-/// The full case: compiles the programs as for a release, and installs each package in an empty Debian.
-#[test]
-fn release_packages_are_built_and_installed() -> Result<()> {
-    programs::ensure_root()?;
-    for name in ["build", "check"] {
-        // The output is not captured, because the scripts run for half an hour.
-        ensure!(script(name).status()?.success(), "server/packaging/{name} failed");
-    }
-    Ok(())
 }
 
 /// Checks that both programs run, and that the documentation and the completions are there.
