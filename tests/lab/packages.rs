@@ -24,7 +24,7 @@ const SHARED_FILES: [&str; 7] = [
     "fish/vendor_completions.d/kvctl.fish",
 ];
 
-/// Takes seconds, because it compiles nothing and installs no Debian. `.ci/run packages` does both.
+/// Compiles nothing and installs no Debian. `.ci/run packages` does both.
 #[test]
 fn the_programs_of_this_tree_are_packed_and_run() -> Result<()> {
     isolate::in_private_mounts(&[], pack_and_run)
