@@ -143,7 +143,13 @@ pub fn run(name: &str, seed: u64) -> Result<String, String> {
     let (sick_ms, changes) = (ward.now_ms(), ward.leader_changes());
     let cured_ms = sick_ms + drill.lasts_ms;
     victims.iter().for_each(|at| drill.sickness.begin(&ward.sim, &ward.machines, *at, cured_ms));
-    ward.pass(drill.lasts_ms)?;
+    while ward.now_ms() < cured_ms {
+        // A member that frees some of its own bytes is no longer sick, so another program takes those too.
+        if matches!(drill.sickness, Sickness::Full) {
+            victims.iter().for_each(|at| ward.machines[*at].fill_disk(0));
+        }
+        ward.pass(1)?;
+    }
     let moves_while_sick = ward.leader_changes() - changes;
     victims.iter().for_each(|at| drill.sickness.end(&ward.sim, &ward.machines, *at));
     while !victims.iter().all(|at| ward.calls.has_served(*at, cured_ms))
