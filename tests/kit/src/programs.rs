@@ -47,11 +47,21 @@ impl Etcd {
 
 /// kvd, built from this tree, or the program that `KVD_BINARY` names.
 pub fn kvd() -> anyhow::Result<PathBuf> {
-    match env::var_os("KVD_BINARY") {
-        // Tests run in their crate's directory, which the caller does not expect.
-        Some(named) => existing(workspace().join(named), "KVD_BINARY names it"),
-        None => Ok(built()?.join("kvd")),
-    }
+    let Some(named) = named_kvd() else {
+        return Ok(built()?.join("kvd"));
+    };
+    ensure!(!named.is_dir(), "{} is a directory: KVD_BINARY must name kvd itself", named.display());
+    existing(named, "KVD_BINARY names it")
+}
+
+fn named_kvd() -> Option<PathBuf> {
+    // Tests run in their crate's directory, which the caller does not expect.
+    path_from("KVD_BINARY").map(|kvd| workspace().join(kvd))
+}
+
+/// An empty variable counts as unset.
+fn path_from(variable: &str) -> Option<PathBuf> {
+    env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// kvctl: the one beside `KVD_BINARY`, or else built from this tree.
@@ -70,7 +80,7 @@ pub fn kvbench() -> anyhow::Result<PathBuf> {
 }
 
 fn beside_kvd(name: &str, build: fn() -> anyhow::Result<&'static Path>) -> anyhow::Result<PathBuf> {
-    match env::var_os("KVD_BINARY").map(|kvd| workspace().join(kvd).with_file_name(name)) {
+    match named_kvd().map(|kvd| kvd.with_file_name(name)) {
         Some(program) if program.exists() => Ok(program),
         _ => Ok(build()?.join(name)),
     }
@@ -125,10 +135,9 @@ pub fn workspace() -> &'static Path {
 
 /// The directory into which `tests/install` installs: `KVD_TOOLS`, or `kvd-tests` in the user's cache.
 pub fn tools() -> PathBuf {
-    let named = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let home = || named("HOME").unwrap_or_default().join(".cache");
-    named("KVD_TOOLS")
-        .unwrap_or_else(|| named("XDG_CACHE_HOME").unwrap_or_else(home).join("kvd-tests"))
+    let home = || path_from("HOME").unwrap_or_default().join(".cache");
+    path_from("KVD_TOOLS")
+        .unwrap_or_else(|| path_from("XDG_CACHE_HOME").unwrap_or_else(home).join("kvd-tests"))
 }
 
 const INSTALL: &str =
