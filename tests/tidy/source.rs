@@ -81,7 +81,7 @@ pub(crate) fn production_code(file: &File) -> String {
     code_only(without_unit_tests(file))
 }
 
-/// The text of a file up to its unit tests.
+/// The text of a file up to its unit tests. Clippy allows no item after them.
 pub(crate) fn without_unit_tests(file: &File) -> &str {
     file.text.split("\nmod tests {").next().unwrap_or_default()
 }

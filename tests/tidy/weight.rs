@@ -15,7 +15,8 @@ const PRODUCT_LINES_MAX: usize = 141_100;
 
 #[track_caller]
 fn assert_within(what: &str, count: usize, limit: usize) {
-    assert!(count <= limit, "{count} {what} exceed the limit of {limit} in {}", file!());
+    let advice = "remove as much as you add, or raise it in a commit of its own, with the reason";
+    assert!(count <= limit, "{count} {what} exceed the limit of {limit} in {}: {advice}", file!());
     assert!(count * 100 >= limit * 95, "only {count} {what} are left: lower the limit of {limit}");
 }
 
