@@ -21,7 +21,7 @@ jobs:
     name: ${{ github.event_name == 'schedule' && '.ci/run all' || '.ci/run' }}
     runs-on: ubuntu-24.04
     # A run with an empty cache also builds etcd and the earlier releases of kvd.
-    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 120 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 120 }}
     container:
       # Debian 12 with rustup, which installs the toolchain that rust-toolchain.toml names.
       image: rust:1-bookworm
