@@ -12,6 +12,8 @@ use std::sync::OnceLock;
 
 use anyhow::{Context as _, anyhow, ensure};
 
+use crate::settings;
+
 /// A release of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Etcd {
@@ -59,9 +61,8 @@ fn named_kvd() -> Option<PathBuf> {
     path_from("KVD_BINARY").map(|kvd| workspace().join(kvd))
 }
 
-/// An empty variable counts as unset.
 fn path_from(variable: &str) -> Option<PathBuf> {
-    env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
+    settings::variable(variable).map(PathBuf::from)
 }
 
 /// kvctl: the one beside `KVD_BINARY`, or else built from this tree.

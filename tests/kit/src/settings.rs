@@ -3,6 +3,7 @@
 //! A value that makes no sense ends the test, because a default in its place would pass for the run that was requested.
 
 use std::env;
+use std::ffi::OsString;
 use std::ops::{Div, Range};
 
 /// `KVD_SEED`: the seed that the caller chose.
@@ -63,9 +64,13 @@ fn is_set(name: &str) -> bool {
     number(name).is_some_and(|value| value != 0)
 }
 
+/// An empty variable counts as unset.
+pub(crate) fn variable(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
 fn text(name: &str) -> Option<String> {
-    let value = env::var_os(name).filter(|value| !value.is_empty())?;
-    Some(value.to_string_lossy().into_owned())
+    Some(variable(name)?.to_string_lossy().into_owned())
 }
 
 fn number(name: &str) -> Option<u64> {
