@@ -40,9 +40,10 @@ pub const AUDIT: &str = "kvd::audit";
 /// every 64 entries that it replays at a start.
 const QUIETED: [&str; 7] = ["openraft", "h2", "hyper", "tonic", "tower", "sled", "opentelemetry"];
 
-/// Modules whose warnings repeat ours. Many times a second they report a member that does not answer, and they report
-/// each step of an election. `tasks/news.rs` logs the former once, and the leader.
-const REPEATING: [&str; 5] = [
+/// Modules whose warnings repeat ours, or need no action. Many times a second they report a member that does not answer,
+/// and they report each step of an election and each late answer. `tasks/news.rs` logs the first once, and the leader.
+const REPEATING: [&str; 6] = [
+    "openraft::proposer",
     "openraft::raft::responder",
     "openraft::core::heartbeat",
     "openraft::core::raft_core",
@@ -463,6 +464,13 @@ mod tests {
                 assert_eq!([&line["level"], &line["msg"], &line["text"]], ["info", text, text]);
             }
         }
+    }
+
+    #[test]
+    fn a_late_answer_of_a_removed_member_is_no_warning() {
+        let log = || tracing::warn!(target: "openraft::proposer::leader", "a delayed message");
+        assert_eq!(captured(LogFormat::Json, LogLevel::Info, log), "");
+        assert_ne!(captured(LogFormat::Json, LogLevel::Debug, log), "");
     }
 
     #[test]
