@@ -287,6 +287,16 @@ fn replace_all_at_once(release: &Release) -> Result<()> {
         .run(async |client| timeout(Duration::from_secs(2), client.status(&endpoints[2])).await);
     let at_old = status.ok().and_then(|status| status.ok()?.header);
     ensure!(at_old.is_none_or(|it| it.revision < written), "the old member gets entries");
+    // 0.2.0 does answer, so the doctor can tell what it runs.
+    if release.commit == F25E249.commit {
+        let kvctl = release.as_root(Kvctl::new(programs::kvctl()?, &endpoints));
+        let findings = wait::ok("doctor names the old member", || {
+            let findings = String::from_utf8(kvctl.output(&["doctor"])?.stdout)?;
+            ensure!(findings.contains("runs a release before 0.3.0"), "{findings}");
+            Ok(findings)
+        })?;
+        ensure!(!findings.contains("check the network"), "{findings}");
+    }
 
     cluster.member(2).kill()?;
     install(&programs::kvd()?, &installed)?;

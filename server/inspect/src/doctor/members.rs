@@ -29,6 +29,7 @@ pub fn findings(view: &View, refused: &[(&str, &str)]) -> Vec<Finding> {
     let unexplained = || view.rows.iter().filter(|row| !super::leadership::explains(view, row));
     findings.extend(unexplained().filter_map(|row| silent(view, row, refused)));
     findings.extend(super::leadership::findings(view));
+    findings.extend(super::releases::too_old(view));
     findings.extend(alarms(view));
     findings.extend(expiring_certificates(view));
     findings.extend(peer_ports(view));
@@ -36,9 +37,11 @@ pub fn findings(view: &View, refused: &[(&str, &str)]) -> Vec<Finding> {
     // Without a leader, what members say about the rest is out of date.
     if view.leader.is_some() {
         findings.extend(number(view));
-        findings.extend(indispensable(view));
+        // Beside a refused member, two findings would give a wrong remedy.
+        let all_are_accepted = super::releases::refused(view).next().is_none();
+        findings.extend(indispensable(view).filter(|_| all_are_accepted));
         findings.extend(shared_hosts(view));
-        findings.extend(versions(view));
+        findings.extend(super::releases::versions(view).filter(|_| all_are_accepted));
         findings.extend(distant(view));
         findings.extend(super::backups::findings(view));
         findings.extend(super::damage::findings(view));
@@ -205,19 +208,6 @@ fn shared_hosts(view: &View) -> Option<Finding> {
         ),
         "run each member on a host of its own",
     ))
-}
-
-fn versions(view: &View) -> Option<Finding> {
-    let states = view.rows.iter().filter_map(|row| row.state.as_ref().ok());
-    let versions: BTreeSet<String> = states.map(State::release_or_version).collect();
-    let versions: Vec<String> =
-        versions.into_iter().map(|version| text::key(version.as_bytes())).collect();
-    (versions.len() > 1).then(|| {
-        advice(
-            format!("members run different versions: {}", versions.join(", ")),
-            "finish the upgrade: new features wait for the last member",
-        )
-    })
 }
 
 /// The findings in a member's own answer.
@@ -456,6 +446,21 @@ mod tests {
         view.rows[0].state = Ok(State { leadership, ..state() });
         view.rows[2].state = Err("connection refused".to_owned());
         assert!(findings(&view, &[])[0].remedy.contains("it runs, because"));
+    }
+
+    #[test]
+    fn a_release_is_too_old_only_beside_one_that_refuses_it() {
+        let beside = |release: &str, oldest_has_metrics: bool| {
+            let mut view = healthy();
+            view.rows[0].state = Ok(State { release: Some(release.to_owned()), ..state() });
+            view.rows[2].state =
+                Ok(State { started: oldest_has_metrics.then_some(1.0), ..state() });
+            found(&view)
+        };
+        let refused = "m3 runs a release before 0.3.0, so members of 0.4.0 and later refuse it";
+        assert_eq!(beside("0.4.0", true), [refused]);
+        assert_eq!(beside("0.3.0", true), ["members run different versions: 3.6.0, kvd 0.3.0"]);
+        assert_eq!(beside("0.4.0", false), ["members run different versions: 3.6.0, kvd 0.4.0"]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod leadership;
 mod members;
 mod outage;
 mod quotas;
+mod releases;
 
 pub use self::incidents::{Told, incidents};
 pub use self::members::{ROTATION, findings};
