@@ -6,6 +6,7 @@
 
 mod direct;
 mod real;
+mod sectors;
 #[cfg(feature = "testing")]
 mod sim;
 mod volume;
@@ -15,8 +16,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use real::RealDisk;
+pub use sectors::SECTOR_BYTES;
+pub(crate) use sectors::is_unreadable;
 #[cfg(feature = "testing")]
-pub use sim::{Lie, Operation, SimDisk};
+pub use sim::{BadSector, Lie, Operation, SimDisk};
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +36,10 @@ pub enum OpenMode {
 pub trait Disk: Send + Sync {
     /// Opens or creates a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
+    /// Opens a file that keeps its name and content while it is in use. Any number of these may be open.
+    fn open_immutable(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path, OpenMode::Read)
+    }
     /// Creates a folder and its missing parents, readable by the owner only.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
@@ -66,7 +73,18 @@ pub trait Disk: Send + Sync {
 /// An open file. Reads and writes carry their offset, so that no two users share a cursor.
 pub trait DiskFile: Send + Sync {
     /// Reads at most `buffer.len()` bytes; fewer only at the end of the file.
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    fn read_strictly(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// The same, but a bad sector reads as wrong bytes, so that checksums find all kinds of damage alike.
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        match self.read_strictly(buffer, offset) {
+            Err(error) if is_unreadable(&error) => sectors::read_around(self, buffer, offset),
+            read => read,
+        }
+    }
+    /// Whether its device returns any data at the moment, without the help of the system's cache.
+    fn device_responds(&self) -> bool;
+    /// Lets the system drop the file from its cache.
+    fn uncache(&self) {}
     /// Lets the device begin to read these bytes, and does not wait for it.
     fn read_soon(&self, _offset: u64, _len: u64) {}
     /// Writes all bytes.

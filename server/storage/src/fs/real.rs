@@ -9,17 +9,24 @@ use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
-use rustix::fs::{Advice, FlockOperation, IFlags, fadvise, flock, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{
+    Advice, FallocateFlags, FlockOperation, IFlags, fadvise, fallocate, flock, ioctl_getflags,
+    ioctl_setflags,
+};
+use rustix::process::{Resource, getrlimit};
 
 use super::direct::DirectFile;
-use super::{Disk, DiskFile, OpenMode, volume};
+use super::{Disk, DiskFile, OpenMode, sectors, volume};
 
 /// Permissions of files: a log contains every secret that was ever stored.
 const FILE_MODE: u32 = 0o600;
 /// Permissions of folders.
 const FOLDER_MODE: u32 = 0o700;
+
+/// Immutable files keep one in so many of the process's descriptors. Connections leave twice as many.
+const IMMUTABLE_ONE_IN: u64 = 16;
 
 /// A folder of the operating system.
 #[derive(Clone, Debug)]
@@ -31,6 +38,11 @@ impl RealDisk {
     /// A disk whose relative paths start at `root`, which must exist before anything else is opened.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
+    }
+
+    fn file(&self, path: &Path, file: Option<File>) -> RealFile {
+        let (root, path) = (self.root.clone(), self.root.join(path));
+        RealFile { file, root, path, direct: OnceLock::new(), _counted: None }
     }
 }
 
@@ -47,8 +59,16 @@ impl Disk for RealDisk {
                 options.write(true).create_new(true);
             }
         }
-        let file = options.open(self.root.join(path))?;
-        Ok(Arc::new(RealFile { file, direct: OnceLock::new() }))
+        Ok(Arc::new(self.file(path, Some(options.open(self.root.join(path))?))))
+    }
+
+    fn open_immutable(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        static KEPT_OPEN: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+        let share = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / IMMUTABLE_ONE_IN;
+        let file = File::open(self.root.join(path))?;
+        let file = (Arc::strong_count(&KEPT_OPEN) as u64 <= share).then_some(file);
+        let _counted = file.is_some().then(|| Arc::clone(&KEPT_OPEN));
+        Ok(Arc::new(RealFile { _counted, ..self.file(path, file) }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -114,16 +134,34 @@ impl Disk for RealDisk {
 
 /// An open file of the operating system.
 struct RealFile {
-    file: File,
+    /// `None` if it is opened for each read.
+    file: Option<File>,
+    root: PathBuf,
+    path: PathBuf,
     /// Opened at the first durable write; `None` if direct writes are not possible.
     direct: OnceLock<Option<DirectFile>>,
+    _counted: Option<Arc<()>>,
+}
+
+impl RealFile {
+    fn with<T>(&self, call: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
+        match &self.file {
+            Some(file) => call(file),
+            None => call(&File::open(&self.path)?),
+        }
+    }
+
+    fn advise(&self, offset: u64, len: u64, advice: Advice) {
+        // Without the hint, reads only take more time or memory.
+        let _told = self.with(|file| Ok(fadvise(file, offset, NonZeroU64::new(len), advice)?));
+    }
 }
 
 impl DiskFile for RealFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn read_strictly(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut filled = 0;
         while filled < buffer.len() {
-            match self.file.read_at(&mut buffer[filled..], offset + filled as u64) {
+            match self.with(|file| file.read_at(&mut buffer[filled..], offset + filled as u64)) {
                 Ok(0) => break,
                 Ok(read) => filled += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -133,38 +171,47 @@ impl DiskFile for RealFile {
         Ok(filled)
     }
 
+    fn device_responds(&self) -> bool {
+        let mut folders = self.path.parent().into_iter().chain([self.root.as_path()]);
+        self.with(File::metadata)
+            .is_ok_and(|own| folders.any(|it| sectors::responds(it, own.dev())))
+    }
+
+    fn uncache(&self) {
+        self.advise(0, 0, Advice::DontNeed);
+    }
+
     fn read_soon(&self, offset: u64, len: u64) {
-        // Without the hint, the read only takes longer.
-        let _told = fadvise(&self.file, offset, NonZeroU64::new(len), Advice::WillNeed);
+        self.advise(offset, len, Advice::WillNeed);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        self.with(|file| file.write_all_at(bytes, offset))
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        Ok(self.with(File::metadata)?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        self.with(|file| file.set_len(len))
     }
 
     fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), offset, len) {
-            Ok(()) if self.file.metadata()?.blocks() * 512 >= offset + len => Ok(()),
+        self.with(|file| match fallocate(file, FallocateFlags::empty(), offset, len) {
+            Ok(()) if file.metadata()?.blocks() * 512 >= offset + len => Ok(()),
             // ZFS accepts the call, and allocates nothing.
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => super::write_noise(self, offset, len),
             Err(error) => Err(error.into()),
-        }
+        })
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.with(File::sync_data)
     }
 
     fn write_durably(&self, sectors: &[u8], offset: u64) -> io::Result<()> {
-        let direct = self.direct.get_or_init(|| DirectFile::open(&self.file).ok());
+        let direct = self.direct.get_or_init(|| self.with(DirectFile::open).ok());
         if let Some(direct) = direct
             && direct.write_all_at(sectors, offset)?
         {

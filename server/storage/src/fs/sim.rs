@@ -27,8 +27,8 @@ use rand::{RngExt, SeedableRng};
 
 #[cfg(doc)]
 use super::Disk;
+pub use faults::{BadSector, Lie, Operation};
 use faults::{Faults, concerns};
-pub use faults::{Lie, Operation};
 use file::File;
 use names::{Change, Node, drop_orphans};
 
@@ -179,6 +179,16 @@ impl SimDisk {
         }
         file.flip(bit);
         Ok(())
+    }
+
+    /// Damages the sector of 4 KiB with this number in a file, durably.
+    pub fn spoil(&self, path: &Path, sector: u64, kind: BadSector) -> io::Result<()> {
+        self.state().file_mut(path).map(|file| file.spoil(sector, kind))
+    }
+
+    /// Makes every read fail with `EIO`, until [`Self::heal`].
+    pub fn detach(&self) {
+        self.state().faults.is_detached = true;
     }
 
     /// Flips one bit at rest, in a non-zero sector of a file whose path contains `part`. Returns the file and the bit;

@@ -1,8 +1,9 @@
 //! How much of a real file system this process may use, and how much it uses.
 
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use rustix::fs::statfs;
@@ -46,23 +47,24 @@ pub(super) fn free_bytes(folder: &Path) -> io::Result<u64> {
     Ok(usable.map_or(UNLIMITED_BYTES, |it| it.saturating_mul(block_bytes).min(UNLIMITED_BYTES)))
 }
 
-/// See [`Disk::used_bytes`](super::Disk::used_bytes). Files may vanish meanwhile, and a volume's own folders, such as
-/// `lost+found`, may be closed to this user.
+/// See [`Disk::used_bytes`](super::Disk::used_bytes).
 pub(super) fn used_bytes(folder: &Path) -> io::Result<u64> {
-    let device = folder.metadata()?.dev();
-    let (mut folders, mut bytes) = (vec![folder.to_owned()], 0);
-    while let Some(folder) = folders.pop() {
-        for entry in folder.read_dir().into_iter().flatten().flatten() {
-            let Some(found) = entry.metadata().ok().filter(|it| it.dev() == device) else {
-                continue;
-            };
-            bytes += found.blocks() * 512;
-            if found.is_dir() {
-                folders.push(entry.path());
-            }
-        }
-    }
-    Ok(bytes)
+    Ok(entries(folder, folder.metadata()?.dev()).map(|(_, found)| found.blocks() * 512).sum())
+}
+
+/// Everything below a folder that is on this device. Files may vanish meanwhile, and a volume's own folders, such as
+/// `lost+found`, may be closed to this user. A filer shows old copies in hidden folders.
+pub(super) fn entries(folder: &Path, device: u64) -> impl Iterator<Item = (PathBuf, Metadata)> {
+    let mut folders = vec![folder.to_owned()];
+    let lists = std::iter::from_fn(move || {
+        let entries = folders.pop()?.read_dir().into_iter().flatten().flatten();
+        let visible = entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
+        let found = visible.filter_map(|it| Some((it.path(), it.metadata().ok()?)));
+        let found = Vec::from_iter(found.filter(|(_, it)| it.dev() == device));
+        folders.extend(found.iter().filter(|(_, it)| it.is_dir()).map(|(path, _)| path.clone()));
+        Some(found)
+    });
+    lists.flatten()
 }
 
 #[cfg(test)]

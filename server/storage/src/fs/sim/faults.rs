@@ -37,11 +37,29 @@ pub enum Lie {
     MisdirectsWrite,
 }
 
+/// What a sector of 4 KiB becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BadSector {
+    /// Zeros.
+    Zeros,
+    /// Other bytes.
+    Noise,
+    /// Each read of it fails with `EIO`, until it is written.
+    Unreadable,
+}
+
+impl BadSector {
+    /// All kinds.
+    pub const ALL: [Self; 3] = [Self::Zeros, Self::Noise, Self::Unreadable];
+}
+
 /// All pending faults.
 #[derive(Default)]
 pub(super) struct Faults {
     failing: Vec<Failing>,
     lying: Vec<Lying>,
+    /// Whether every read fails with `EIO`.
+    pub(super) is_detached: bool,
 }
 
 struct Failing {

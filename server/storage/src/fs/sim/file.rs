@@ -1,9 +1,11 @@
 //! The content of one file: what reads return, what is on the medium, and how the two can differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use rand::RngExt;
 use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng as _};
+
+use super::BadSector;
 
 /// A disk writes this many bytes completely or not at all.
 const SECTOR: usize = 512;
@@ -26,6 +28,7 @@ pub(super) struct File {
     stranded: BTreeMap<u64, Sector>,
     /// The number of the last sync that had something to write, and the sectors it wrote.
     newest: (u64, Vec<u64>),
+    unreadable: BTreeSet<u64>,
 }
 
 impl File {
@@ -66,6 +69,7 @@ impl File {
         let now = self.sectors.get(&at).copied().unwrap_or([0; SECTOR]);
         let durable = self.stranded.remove(&at).unwrap_or(now);
         self.dirty.entry(at).or_insert(durable);
+        self.unreadable.remove(&at);
         now
     }
 
@@ -119,6 +123,20 @@ impl File {
     pub(super) fn draw_bit(&self, sector: u64, rng: &mut StdRng) -> u64 {
         let start = sector * SECTOR_BYTES;
         8 * start + rng.random_range(0..8 * SECTOR_BYTES.min(self.len - start))
+    }
+
+    pub(super) fn spoil(&mut self, number: u64, kind: BadSector) {
+        let (parts, mut rng) =
+            ((crate::fs::SECTOR_BYTES / SECTOR) as u64, StdRng::seed_from_u64(number));
+        for at in parts * number..(parts * (number + 1)).min(self.len.div_ceil(SECTOR_BYTES)) {
+            self.put(at, if kind == BadSector::Noise { rng.random() } else { [0; SECTOR] });
+            self.unreadable.extend((kind == BadSector::Unreadable).then_some(at));
+        }
+    }
+
+    pub(super) fn is_readable(&self, offset: u64, len: usize) -> bool {
+        let sectors = offset / SECTOR_BYTES..(offset + len as u64).div_ceil(SECTOR_BYTES);
+        self.unreadable.range(sectors).next().is_none()
     }
 
     /// Flips one bit, on the medium and for reads.

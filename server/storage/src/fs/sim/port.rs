@@ -147,9 +147,18 @@ impl SimFile {
 }
 
 impl DiskFile for SimFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn device_responds(&self) -> bool {
+        !self.disk.state().faults.is_detached
+    }
+
+    fn read_strictly(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = self.disk.state();
         state.check(Operation::Read, self.id)?;
+        let is_readable =
+            state.files.get(&self.id).is_none_or(|it| it.is_readable(offset, buffer.len()));
+        if state.faults.is_detached || !is_readable {
+            return Err(rustix::io::Errno::IO.into());
+        }
         let read = state.files.get(&self.id).map_or(0, |file| file.read(buffer, offset));
         state.read_other(self.id, &mut buffer[..read]);
         Ok(read)
