@@ -40,8 +40,8 @@ fn state_bytes(data_dir: &Path) -> Result<u64> {
     Ok(file_bytes(&[state_dir(data_dir)?.join("db")])? + file_bytes(&value_files(data_dir)?)?)
 }
 
-fn is_format_4(data_dir: &Path) -> Result<bool> {
-    Ok(fs::read_to_string(data_dir.join("member/FORMAT"))?.contains("format 4\n"))
+fn has_files(data_dir: &Path) -> Result<bool> {
+    Ok(fs::read_to_string(data_dir.join("member/FORMAT"))?.contains("format 6\n"))
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn a_member_that_was_away_gets_compressed_values_as_they_are() -> Result<()> {
         (0..15).try_for_each(|number| {
             caller.put(&format!("early/{number}"), object(number)).map(drop)
         })?;
-        is_format_4(cluster.members()[0].data_dir())
+        has_files(cluster.members()[0].data_dir())
     })?;
     // The leader decides when it purges its log, so one absence may not be enough.
     wait::until("the member has installed a snapshot", || {
@@ -86,7 +86,8 @@ fn a_restored_store_is_converted_and_a_kill_meanwhile_loses_nothing() -> Result<
     let file = directory.path().join("snapshot.db");
     let plain = Cluster::start(&kvd, 1, &["--compress-values=false".to_owned()])?;
     write(&Caller::new(&plain.endpoints())?)?;
-    ensure!(!is_format_4(plain.members()[0].data_dir())?);
+    kvd_tests::auth::run_all(&plain, &["defrag"])?;
+    ensure!(state_bytes(plain.members()[0].data_dir())? > PLAIN_BYTES, "values were compressed");
     let mut save = programs::command(programs::kvctl()?);
     save.args(["--endpoints", &plain.endpoints()[0], "snapshot", "save"]).arg(&file);
     ensure!(save.output()?.status.success());
@@ -168,7 +169,7 @@ fn a_backup_with_compressed_entries_restores_whole() -> Result<()> {
         kvd_tests::snapshot::restore(&kvctl, Path::new(&location), directory.path(), &flags)
     })?;
     let restored = Cluster::start_at(&kvd, vec![place], &[])?;
-    ensure!(is_format_4(restored.members()[0].data_dir())?);
+    ensure!(has_files(restored.members()[0].data_dir())?);
     ensure_whole(&restored.endpoints()[0])?;
     assert_eq!(hash(&restored.endpoints()[0])?, hash(&cluster.endpoints()[0])?);
     Ok(())
@@ -184,7 +185,9 @@ fn the_scrub_finds_damage_that_no_client_reads() -> Result<()> {
     let member = cluster.member(0);
     member.terminate()?;
     for file in value_files(&data_dir)? {
-        fs::File::options().write(true).open(file)?.write_all_at(b"damage", 40)?;
+        let file = fs::File::options().write(true).open(file)?;
+        // Behind the index.
+        file.write_all_at(b"damage", file.metadata()?.len() / 8)?;
     }
     member.restart()?;
     member.wait_log("repaired a damaged block")?;

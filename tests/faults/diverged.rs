@@ -16,7 +16,7 @@ use kvd_kit::cluster::{Cluster, Program};
 use kvd_kit::wait;
 use kvd_storage::datadir::DataDir;
 use kvd_storage::fs::RealDisk;
-use kvd_storage::sled_store::{ShardedStore, SledStore, StoreOptions};
+use kvd_storage::sled_store::{SledStore, StoreOptions};
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::metric;
 use kvd_tests::fault::steady;
@@ -75,8 +75,7 @@ fn kill_after_put(cluster: &mut Cluster) -> anyhow::Result<Option<usize>> {
 fn forge(data_dir: &Path) -> anyhow::Result<()> {
     let dir = DataDir::open(Arc::new(RealDisk::new(data_dir)), data_dir)?;
     let path = dir.state().context("the member has a state")?;
-    let head = SledStore::open(&path, StoreOptions::alone(Arc::clone(dir.disk()))?)?;
-    let store = Arc::new(ShardedStore::open(Arc::new(head), Arc::new(|| Ok(false)))?);
+    let store = Arc::new(SledStore::open(&path, StoreOptions::alone(Arc::clone(dir.disk()))?)?);
     let mut state = State::open(Arc::clone(&store) as _, Options::DEFAULT)?;
     let log_id = LogId { index: state.applied().index.next(), ..state.applied() };
     let put = Put {

@@ -414,7 +414,7 @@ fn a_broken_state_heals_from_a_peer() -> anyhow::Result<()> {
     caller.ensure_same_hashes()
 }
 
-/// Overwrites a few bytes in each page of each state.
+/// Overwrites a few bytes in each page of each state, and empties its mirror.
 pub(crate) fn damage_states(data_dir: &Path) -> anyhow::Result<()> {
     let mut damaged = 0;
     for entry in fs::read_dir(data_dir.join("member"))? {
@@ -427,6 +427,7 @@ pub(crate) fn damage_states(data_dir: &Path) -> anyhow::Result<()> {
             file.write_all_at(&[0xa5; 64], at)?;
         }
         file.sync_all()?;
+        fs::write(entry.path().join("mirror"), "")?;
         damaged += 1;
     }
     ensure!(damaged > 0, "there is no state to damage");

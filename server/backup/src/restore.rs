@@ -19,13 +19,12 @@ use std::{io, thread};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use kvd_config::{Config, Invocation};
-use kvd_core::checkpoint::{Meta, Table};
+use kvd_core::checkpoint::{CheckpointStore as _, Meta, Table};
 use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId, Revision};
 use kvd_core::limits::COUNTER_MAX;
 use kvd_core::member_id;
-use kvd_core::mvcc::LargeBlock;
 use kvd_core::snapshot::Piece;
 use kvd_core::snapshot::founding::Founding;
 use kvd_etcd_files::SnapshotFile;
@@ -226,17 +225,13 @@ pub fn write_first_state(
     revisions_skipped: i64,
 ) -> anyhow::Result<Meta> {
     let (number, path) = data_dir.next_state()?;
-    let head = SledStore::open(&path, StoreOptions::alone(Arc::clone(data_dir.disk()))?)?;
-    let mut store = Receiver::alone(head, Arc::new(|| Ok(true)))?;
+    let sled = SledStore::open(&path, StoreOptions::alone(Arc::clone(data_dir.disk()))?)?;
+    let mut store = Receiver::alone(sled)?;
     let mut put = |piece| -> anyhow::Result<()> {
         match piece {
             Piece::Row { table, id, row } => {
                 data_dir.require(Format::of_rows(table))?;
                 store.put_row(table, &id, &row)?;
-            }
-            Piece::Block { id, block } if LargeBlock::is_one(&block) => {
-                data_dir.require(Format::Fourth)?;
-                store.put_large(id, &block)?;
             }
             Piece::Block { id, block } => store.put_block(id, &block)?,
             Piece::Header { .. } | Piece::End => {}
@@ -279,8 +274,8 @@ pub fn write_first_state(
         "--bump-revision would raise the revision above {revision_max}"
     );
     rows.into_iter().try_for_each(put)?;
-    if !store.finish(meta.clone())?.shards().is_empty() {
-        data_dir.require(Format::of_rows(Table::Shard))?;
+    if !store.finish(meta.clone())?.rows_of(Table::ValueFile)?.is_empty() {
+        data_dir.require(Format::Sixth)?;
     }
     data_dir.switch(number)?;
     Ok(meta)

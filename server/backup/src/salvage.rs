@@ -98,7 +98,7 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Reads the directories. A folder in `scratch` takes copies of their small values for as long as the result lives.
+    /// Reads the directories. A folder in `scratch` takes copies of sled's files for as long as the result lives.
     pub fn read(directories: &[PathBuf], scratch: &Path) -> anyhow::Result<Self> {
         let scratch = tempfile::Builder::new().prefix(".salvage-").tempdir_in(scratch)?;
         let read = |(number, root): (usize, &PathBuf)| {

@@ -63,9 +63,9 @@ pub enum Table {
     /// Dictionaries that were removed, but that blocks still need. The rows differ between members, so no hash includes
     /// them.
     Retired = 13,
-    /// Files with large values: number to checksums and dead blocks. Only the store sees these rows.
+    /// Files of blocks: number to checksums and dead records. Only the store sees these rows.
     ValueFile = 14,
-    /// Further databases with blocks: their lengths, checksums and dead records. Only the store sees these rows.
+    /// Further databases with blocks, of format 5: their lengths, checksums and dead records. Only the store sees these rows.
     Shard = 15,
     /// Values that were declared lost: change to the stub of its record.
     Lost = 16,
@@ -174,8 +174,8 @@ pub trait CheckpointStore: Send + Sync {
     /// The last committed meta; `None` in a new store.
     fn meta(&self) -> Result<Option<Meta>, StoreError>;
 
-    /// Visits every block that the last meta covers, in order of its first change. Of a large block, it may give only the
-    /// [outline](crate::mvcc::LargeBlock::outline).
+    /// Visits every block that the last meta covers, in order of its first change. It may give only the
+    /// [outline](crate::mvcc::OutlinedBlock::outline).
     fn blocks(
         &self,
         visit: &mut dyn FnMut(BlockId, Bytes) -> Result<(), StoreError>,
@@ -188,6 +188,16 @@ pub trait CheckpointStore: Send + Sync {
         visit: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError>;
 
+    /// The ids and contents of the rows of one table.
+    fn rows_of(&self, table: Table) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        let mut rows = Vec::new();
+        self.rows(&mut |of, id, row| {
+            rows.extend((of == table).then_some((id, row)));
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
     /// Reads these blocks. `ids` must be in order: reading neighbours costs little more than reading one. The result
     /// has `None` for each missing block, which a later checkpoint has freed.
     fn some_blocks(&self, ids: &[BlockId]) -> Result<Vec<Option<Bytes>>, StoreError>;
@@ -195,6 +205,11 @@ pub trait CheckpointStore: Send + Sync {
     /// Reads one block.
     fn block(&self, id: BlockId) -> Result<Option<Bytes>, StoreError> {
         Ok(self.some_blocks(&[id])?.pop().flatten())
+    }
+
+    /// The outline of a damaged block of small records, and what is left of its bytes; `None` if it has no outline.
+    fn remains(&self, _id: BlockId) -> Result<Option<(Bytes, Bytes)>, StoreError> {
+        Ok(None)
     }
 
     /// Makes the checkpoint durable; when it returns, a crash keeps exactly this checkpoint.
@@ -208,7 +223,7 @@ pub trait CheckpointStore: Send + Sync {
     fn size_bytes(&self) -> Result<u64, StoreError>;
 
     /// Recently written data will hardly be read again, so the operating system need not keep it in memory.
-    fn expect_no_reads(&self);
+    fn expect_no_reads(&self) {}
 
     /// The blocks in which the store's own work has found damage since the last call.
     fn take_damaged(&self) -> Vec<BlockId> {

@@ -39,6 +39,7 @@ pub(crate) use rows::{
     decode_change_key, decode_lease, decode_marks, encode_change_key, encode_lease, encode_marks,
 };
 pub use text::{with_crc, without_crc};
+pub use wire::{put_varint, take_varint};
 
 /// Why bytes can't be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -1,7 +1,7 @@
 //! Every limit that the replicated state depends on, with its unit, etcd's value, and what happens at the limit.
 
-/// Bytes of a tombstone besides its key: the key's tag and length, its revision, and the record's head in its block.
-pub(crate) const TOMBSTONE_BYTES: u64 = 20;
+/// Bytes of a tombstone besides its key: the key's tag and length, its revision, and its heads in block and outline.
+pub(crate) const TOMBSTONE_BYTES: u64 = 28;
 
 /// Maximum number of records in one block of history. sled packs best at about this number: measured with 16 revisions
 /// in a record, it loads 700 k/s and leaves no blob file.

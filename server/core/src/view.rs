@@ -238,11 +238,6 @@ impl View {
         self.parts.shared.history.sparse_after(after, is_wanted)
     }
 
-    /// Visits all blocks with live records.
-    pub fn each_block(&self, visit: &mut dyn FnMut(BlockUse)) {
-        self.parts.shared.history.each_block(visit);
-    }
-
     /// Verifies the values in about this many blocks from a change on; begin with one block. With a compressor, it also
     /// makes compressed copies of plain blocks for [`State::convert`]. Reads from the disk.
     ///

@@ -103,9 +103,6 @@ impl CheckpointStore for Overlay {
     fn size_bytes(&self) -> Result<u64, StoreError> {
         Ok(self.db.size_bytes() + self.later.lock().size_bytes)
     }
-
-    /// Nothing stays long enough to matter.
-    fn expect_no_reads(&self) {}
 }
 
 fn failed(error: impl Into<FileError>) -> StoreError {

@@ -111,7 +111,7 @@ pub(crate) const RECLAIM_LOOK: Duration = Duration::from_secs(2);
 /// Pause after a failed attempt to free disk space, unless a client asks for another attempt.
 pub(crate) const RECLAIM_RETRY: Duration = Duration::from_secs(30);
 
-/// sled's first database is copied if it takes more than this percentage of its live data, or of the space that its data
+/// sled's file is copied if it takes more than this percentage of its live data, or of the space that its data
 /// took when it was last rewritten.
 pub(crate) const RECLAIM_RATIO_PERCENT: u64 = 200;
 
@@ -123,7 +123,7 @@ pub(crate) const RECLAIM_COMPACTED_PERCENT: u64 = 133;
 /// between.
 pub(crate) const RECLAIM_PAUSE: u32 = 1;
 
-/// A shard or a file of values is copied if one in so many of its bytes is dead, so freeing a byte copies at most four.
+/// A file of blocks is copied if one in so many of its bytes is dead, so freeing a byte copies at most four.
 pub(crate) const RECLAIM_DEAD_ONE_IN: u64 = 5;
 
 /// The same while space is short, or if a client asks.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// From this limit on, the parts stay as they are: larger queues would only make requests wait longer.
 const AMPLE_BYTES: u64 = 4 << 30;
 
-/// The same for caches and unsaved changes, which also fill up without any overload.
+/// The same for small caches and unsaved changes, which also fill up without any overload.
 const AMPLE_CACHE_BYTES: u64 = 1 << 30;
 
 /// A part is so many 256ths of the limit.
@@ -38,7 +38,7 @@ pub enum Use {
     Unsaved,
     /// Decoded blocks of history.
     BlockCache,
-    /// Pages of sled's first database.
+    /// Pages of sled.
     StoreCache,
     /// The newest entries of the log.
     LogTail,
@@ -55,7 +55,7 @@ impl Use {
             Self::Answers => (22, AMPLE_BYTES),
             Self::Committed | Self::Outboxes => (4, AMPLE_BYTES),
             Self::Unsaved => (16, AMPLE_CACHE_BYTES),
-            Self::BlockCache => (8, AMPLE_CACHE_BYTES),
+            Self::BlockCache => (8, u64::MAX),
             Self::Feed | Self::StoreCache => (4, AMPLE_CACHE_BYTES),
             Self::LogTail => (2, AMPLE_CACHE_BYTES),
         }
@@ -73,7 +73,7 @@ impl Memory {
         Self(Arc::new(AtomicU64::new(limit_bytes)))
     }
 
-    /// A limit at which every part has its full size.
+    /// A limit at which every part but the cache of blocks has its full size.
     #[must_use]
     pub fn ample() -> Self {
         Self::new(AMPLE_BYTES)

@@ -20,7 +20,7 @@
 //!
 //! FORMAT has the oldest format that can hold the content (`kvd_core::codec::format`), so an older release can return
 //! for as long as possible. It is raised before the log writes a newer kind of entry, before a received or restored
-//! state stores a newer kind of row, and before the first shard.
+//! state stores a newer kind of row, and before the first file of blocks.
 //!
 //! A start writes either copy of FORMAT again from the other. If CURRENT is lost, the newest state is set aside, and
 //! taken back unless another member has one.

@@ -6,8 +6,8 @@
 //!   LOCK  FORMAT  CURRENT     datadir: one process, one owner, which state is live
 //!   wal/<seq>.seg             log: entries, vote, committed; one frame a group commit
 //!   state-<n>/                sled_store: immutable rows, then their meta
-//!   state-<n>/shards/         sled_store/sharded: further databases of sled with blocks, which rows name
-//!   state-<n>/values/         split_store: immutable files of large values, which rows name
+//!   state-<n>/mirror          sled_store/mirror: the second copy of what sled has
+//!   state-<n>/values/         split_store: immutable files of blocks, which rows name
 //!   ballast                   space: room for a start or a checkpoint on a full disk
 //! ```
 //! Guarantees: a callback or a return reports "durable" only after a sync that reaches the device. After a power cut, a

@@ -11,46 +11,45 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Meta, StoreError, Table};
 
 use crate::fs::RealDisk;
-use crate::sled_store::{Loading, MayShard, ShardedStore, SledStore};
+use crate::sled_store::{Bulk, MirroredStore, SledStore};
 use crate::split_store::Filling;
 
 /// A state directory that is being filled.
 pub struct Receiver {
-    sled: Loading,
+    sled: Bulk,
     files: Filling,
+    last: Option<BlockId>,
 }
 
 impl Receiver {
     /// Fills an empty store.
-    pub fn new(store: SledStore, may_shard: MayShard) -> Result<Self, StoreError> {
-        Self::syncing_after(store.plan().flush_bytes(), store, may_shard)
+    pub fn new(store: SledStore) -> Result<Self, StoreError> {
+        Self::syncing_after(store.plan().flush_bytes(), store)
     }
 
     /// Fills an empty store while no member runs here, so that no log waits for the device. Syncing this much takes
     /// little longer than syncing a quarter of it.
-    pub fn alone(store: SledStore, may_shard: MayShard) -> Result<Self, StoreError> {
-        let mut receiver = Self::syncing_after(4 * store.plan().flush_bytes(), store, may_shard)?;
+    pub fn alone(store: SledStore) -> Result<Self, StoreError> {
+        let mut receiver = Self::syncing_after(4 * store.plan().flush_bytes(), store)?;
         receiver.files.hurry();
         Ok(receiver)
     }
 
-    fn syncing_after(
-        bytes: u64,
-        store: SledStore,
-        may_shard: MayShard,
-    ) -> Result<Self, StoreError> {
-        let files = Filling::new(Arc::new(RealDisk::new(store.dir())), store.plan(), bytes);
-        Ok(Self { files, sled: Loading::new(store, may_shard, bytes)? })
+    fn syncing_after(bytes: u64, store: SledStore) -> Result<Self, StoreError> {
+        let files =
+            Filling::new(Arc::new(RealDisk::new(store.dir())), store.options().clone(), bytes);
+        Ok(Self { files, sled: Bulk::new(store, bytes)?, last: None })
     }
 
-    /// Adds a block. Its sequence must not be above the meta's.
+    /// Adds a block. They come in order, and their sequences must not be above the meta's.
     pub fn put_block(&mut self, id: BlockId, block: &Bytes) -> Result<(), StoreError> {
-        self.sled.block(id, block)
-    }
-
-    /// Adds a [large block](kvd_core::mvcc::LargeBlock::is_one) to a file of values, which needs the fourth format.
-    pub fn put_large(&mut self, id: BlockId, block: &[u8]) -> Result<(), StoreError> {
-        self.files.put(id, block)
+        if self.last.replace(id) >= Some(id) {
+            return Err(StoreError::Corrupt(format!("block {id:?} is out of order")));
+        }
+        self.files
+            .put(id, block)?
+            .iter()
+            .try_for_each(|(id, it)| self.sled.block(*id, &it.encode()))
     }
 
     /// Adds a table row; each id may occur only once.
@@ -59,9 +58,10 @@ impl Receiver {
     }
 
     /// Makes the state durable and returns its store, ready to become the live one.
-    pub fn finish(mut self, meta: Meta) -> Result<ShardedStore, StoreError> {
-        let (meta, rows) = self.files.finish(&meta)?;
-        rows.iter().try_for_each(|(id, row)| self.sled.row(Table::ValueFile, id, row))?;
-        self.sled.finish(&meta)
+    pub fn finish(mut self, meta: Meta) -> Result<MirroredStore, StoreError> {
+        let (meta, blocks, rows) = self.files.finish(&meta)?;
+        blocks.iter().try_for_each(|(id, block)| self.sled.block(*id, &block.encode()))?;
+        rows.iter().try_for_each(|(table, id, row)| self.sled.row(*table, id, row))?;
+        MirroredStore::new(self.sled.finish(meta)?)
     }
 }

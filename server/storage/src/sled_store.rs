@@ -12,22 +12,22 @@
 
 mod batch;
 mod bulk;
+mod cache;
 mod commit;
 mod dead_ranges;
 mod device;
-mod finder;
 mod flips;
 mod garbage;
 mod items;
 mod keys;
 mod long_ids;
 mod meta;
+mod mirror;
+mod mirrored;
 mod opening;
 mod pace;
 mod rewrite;
 mod shard;
-mod sharded;
-mod shards;
 mod throttle;
 mod verify;
 
@@ -40,27 +40,22 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
+pub(crate) use self::bulk::Bulk;
 use self::dead_ranges::DeadRanges;
 pub(crate) use self::device::holds_checkpoint;
-use self::finder::Finder;
 use self::keys::Name;
 use self::meta::Covered;
+pub use self::mirrored::MirroredStore;
+pub(crate) use self::mirrored::copy_files;
 pub use self::opening::{OpenError, is_opening, set_aside};
 pub(crate) use self::opening::{forget_attempts, is_unopened, note_unopened};
 use self::pace::Pace;
 pub use self::pace::StoreOptions;
 use self::rewrite::Changes;
 pub use self::rewrite::{Copied, Rewrite};
-pub(crate) use self::sharded::Loading;
-pub use self::sharded::{MayShard, Part, ShardedStore};
-pub use self::shards::ShardUse;
-use self::verify::Proof;
+pub(crate) use self::shard::{Shard, ShardRows, take_block_id};
 use crate::fs::is_full;
 use crate::space::Plan;
-
-/// Number of blocks to read under one lock. The garbage collector waits for this lock, and all other reads wait behind
-/// it.
-const BLOCKS_TOGETHER: usize = 16;
 
 /// The checkpoints of one member, in one directory.
 pub struct SledStore {
@@ -72,8 +67,6 @@ pub struct SledStore {
     covered: RwLock<Option<Covered>>,
     /// Blocks that are garbage as of that meta.
     dead_ranges: RwLock<DeadRanges>,
-    /// The parts of the store that were verified while it is being opened.
-    proof: Mutex<Option<Proof>>,
     /// Held during a commit.
     writer: Mutex<()>,
     /// Shared by visits of all records; garbage is not collected during a visit.
@@ -98,25 +91,12 @@ impl SledStore {
     /// Opens or creates the store in a directory, verifies all of its content, and deletes what an unfinished commit
     /// left.
     pub fn open(dir: &Path, options: StoreOptions) -> Result<Self, OpenError> {
-        opening::attempt(dir, options, |store| {
-            opening::prove(&store)?;
-            Ok(store)
-        })
+        let witnessed = device::witnessed(dir).map_err(|error| opening::io_error(dir, error))?;
+        opening::open(dir, options, witnessed)
     }
 
-    /// Like `open`, but calls `read` during the verification. Records that `read` visits are verified by that and need
-    /// not be read twice. If `read` panics, the content counts as broken.
-    pub fn open_and_read<T>(
-        dir: &Path,
-        options: StoreOptions,
-        read: impl FnOnce(Arc<Self>) -> Result<T, StoreError>,
-    ) -> Result<T, OpenError> {
-        opening::attempt(dir, options, |store| {
-            let store = Arc::new(store);
-            let read = read(Arc::clone(&store)).map_err(|error| opening::refused(dir, error))?;
-            opening::prove(&store)?;
-            Ok(read)
-        })
+    pub(crate) fn options(&self) -> &StoreOptions {
+        &self.pace.options
     }
 
     /// The directory.
@@ -144,8 +124,18 @@ impl SledStore {
         self.changes.lock()
     }
 
-    fn proof(&self) -> MutexGuard<'_, Option<Proof>> {
-        self.proof.lock()
+    fn visit_rows(
+        &self,
+        prefix: &[u8],
+        visit: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        verify::visit(self, prefix, &mut |name, payload| match name {
+            Name::Row { table, id, .. } => {
+                let (id, row) = long_ids::read(id, payload)?;
+                visit(table, id, row)
+            }
+            _ => Ok(()),
+        })
     }
 
     fn dead_ranges(&self) -> RwLockReadGuard<'_, DeadRanges> {
@@ -177,7 +167,7 @@ impl CheckpointStore for SledStore {
         &self,
         visit: &mut dyn FnMut(BlockId, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        verify::visit(self, keys::BLOCK, &mut |name, payload| match name {
+        verify::visit(self, &[keys::BLOCK], &mut |name, payload| match name {
             Name::Block(id) => visit(id, payload),
             _ => Ok(()),
         })
@@ -187,27 +177,25 @@ impl CheckpointStore for SledStore {
         &self,
         visit: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        verify::visit(self, keys::ROW, &mut |name, payload| match name {
-            Name::Row { table, id, .. } => {
-                let (id, row) = long_ids::read(id, payload)?;
-                visit(table, id, row)
-            }
-            _ => Ok(()),
-        })
+        self.visit_rows(&[keys::ROW], visit)
+    }
+
+    fn rows_of(&self, table: Table) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        let mut rows = Vec::new();
+        self.visit_rows(&[keys::ROW, table as u8], &mut |_, id, row| {
+            rows.push((id, row));
+            Ok(())
+        })?;
+        Ok(rows)
     }
 
     fn some_blocks(&self, ids: &[BlockId]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let mut blocks = Vec::with_capacity(ids.len());
-        for some in ids.chunks(BLOCKS_TOGETHER) {
+        let read = |id: &BlockId| {
             let _reads = self.reads.read();
-            let sequence = self.sequence();
-            let mut finder = Finder::new(&self.tree, some.last().map(|last| keys::block(*last)));
-            for id in some {
-                let is_there = id.sequence <= sequence && !self.dead_ranges().hold(*id);
-                blocks.push(if is_there { finder.record(&keys::block(*id))? } else { None });
-            }
-        }
-        Ok(blocks)
+            let is_there = id.sequence <= self.sequence() && !self.dead_ranges().hold(*id);
+            if is_there { verify::record(self, &keys::block(*id)) } else { Ok(None) }
+        };
+        ids.iter().map(read).collect()
     }
 
     fn commit(&self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
@@ -229,11 +217,6 @@ impl CheckpointStore for SledStore {
     fn size_bytes(&self) -> Result<u64, StoreError> {
         self.device.bytes().map_err(failed)
     }
-
-    fn expect_no_reads(&self) {
-        // If the system does not support this, it only costs memory.
-        let _told = self.device.uncache();
-    }
 }
 
 /// Classifies an error of sled or of the system. Inconsistent data means that the store is corrupt. Any other refusal
@@ -253,8 +236,8 @@ fn failed(error: impl Into<sled::Error>) -> StoreError {
 }
 
 /// The error of a write that sled did not make. Unlike a sync, it may be tried again once there is free space.
-fn refused(error: io::Error) -> StoreError {
-    if is_full(&error) { StoreError::NoSpace } else { failed(error) }
+pub(crate) fn refused(error: io::Error) -> StoreError {
+    if is_full(&error) { StoreError::NoSpace } else { StoreError::Failed(error.to_string()) }
 }
 
 #[cfg(test)]

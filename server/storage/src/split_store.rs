@@ -1,27 +1,25 @@
-//! A checkpoint store that keeps large values in plain files, and everything else in another store, whose rows name
-//! these files.
+//! A checkpoint store that keeps most blocks in plain files. An inner store has the rows, which also name these files,
+//! and the newest blocks of small values.
 //!
 //! ```text
-//!   commit   large blocks -> a new file, synced;  then the inner commit, with a row for each file that changed
-//!   merge    live blocks of sparse or small files -> a new file, synced;  the next commit takes it up
+//!   commit   large blocks, and small ones that would overfill the inner store -> a new file, synced;
+//!            then the inner commit, with a row for each file that changed
+//!   merge    blocks of the inner store, or live blocks of sparse, small, damaged or outdated files -> a new file, synced;
+//!            the next commit takes it up
 //!   delete   files that no durable row names
 //! ```
 //!
 //! A file never changes, and counts only once a row names it. So the inner store's commit decides alone what a power cut
-//! leaves. Opening reads no value: their checksums are verified by each read.
+//! leaves. A start reads only outlines and indexes; each read of a block verifies its checksum. If an outline is damaged,
+//! the start reads the block instead, and the file is merged.
 //!
-//! sled reads values together with their keys, which slows starts and lists. So from format 4 on, each block with one
-//! large value lies in such a file. After an upgrade, the scrub first compresses what it can, and merges then move the
-//! other large blocks out of sled.
-//!
-//! A list reads neighbouring blocks with one call, and first announces its reads to the system. A start reads only
-//! outlines and indexes. If these are damaged, it derives them from the blocks, and the file is merged.
+//! Files of large values need format 4, and those with small ones format 6. Until the directory may have that format,
+//! the blocks stay in the inner store.
 
 mod catalog;
 mod file;
 mod filling;
 mod merge;
-mod outlines;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,19 +28,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
-use kvd_core::codec::Format;
+use kvd_core::checkpoint::{
+    BlockBytes, BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table,
+};
+use kvd_core::codec::{Format, Marks};
 use kvd_core::mutants::{Mutant, active};
-use kvd_core::mvcc::LargeBlock;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use self::catalog::Catalog;
 pub use self::catalog::Usage;
+use self::catalog::{Catalog, Inside};
 pub use self::file::FOLDER;
-use self::file::{Indexed, SYNC_BYTES, ValueFile};
-pub use self::filling::Filling;
-pub use self::merge::Effort;
+pub(crate) use self::file::SHARDS;
+use self::file::{BlockFile, Indexed, Place, Window};
+pub use self::filling::{Filling, Rest};
+pub use self::merge::{Effort, Merged};
 use crate::fs::{Disk, OpenMode};
+use crate::sled_store::StoreOptions;
 
 /// An empty file that says that damage could not be repaired block by block.
 pub(crate) const SUSPECT: &str = "SUSPECT";
@@ -52,13 +53,12 @@ pub struct SplitStore {
     inner: Arc<dyn CheckpointStore>,
     /// The state's directory.
     disk: Arc<dyn Disk>,
-    /// Never held during a call of the device.
+    options: StoreOptions,
+    /// Only a start holds it during a call of the device.
     catalog: RwLock<Catalog>,
     /// Held during a commit, and while a merged file is staged.
     writer: Mutex<()>,
     next_number: AtomicU64,
-    writes_files: AtomicBool,
-    converts: AtomicBool,
     is_suspect: AtomicBool,
     /// Blocks that a merge could not copy.
     damaged: Mutex<Vec<BlockId>>,
@@ -66,45 +66,30 @@ pub struct SplitStore {
 
 impl SplitStore {
     /// Opens the files that the inner store names, in the state's directory. Changes nothing there.
-    pub fn open(inner: Arc<dyn CheckpointStore>, disk: Arc<dyn Disk>) -> Result<Self, StoreError> {
-        let (present, mut named) = (file::numbers(&*disk)?, Vec::new());
-        // A million leases are not read twice for nothing. If all files are lost, `rows` finds that.
-        if !present.is_empty() {
-            inner.rows(&mut |table, id, row| {
-                if table == Table::ValueFile {
-                    named.push(ValueFile::open(&*disk, file::number_of(&id)?, &row)?);
-                }
-                Ok(())
-            })?;
+    pub fn open(
+        inner: Arc<dyn CheckpointStore>,
+        disk: Arc<dyn Disk>,
+        options: StoreOptions,
+    ) -> Result<Self, StoreError> {
+        let mut named = BlockFile::open_shards(&*disk, &inner.rows_of(Table::Shard)?)?;
+        for (id, row) in inner.rows_of(Table::ValueFile)? {
+            named.push(BlockFile::open(&*disk, &id, &row)?);
         }
-        let names = disk.list(Path::new("")).map_err(failed)?;
+        let (present, names) = (file::numbers(&*disk)?, disk.list(Path::new("")).map_err(failed)?);
+        let last = present.iter().filter(|number| !file::is_shard(**number)).max();
         Ok(Self {
-            next_number: AtomicU64::new(
-                present.iter().max().map_or(1, |last| last.saturating_add(1)),
-            ),
+            next_number: AtomicU64::new(last.map_or(1, |last| last + 1)),
             catalog: RwLock::new(Catalog::new(inner.meta()?, named, present)),
             inner,
             disk,
+            options,
             writer: Mutex::new(()),
             damaged: Mutex::default(),
-            writes_files: AtomicBool::new(false),
-            converts: AtomicBool::new(false),
             is_suspect: AtomicBool::new(names.iter().any(|name| name == SUSPECT)),
         })
     }
 
-    /// Lets commits write all large blocks into files. The data directory must have [`Format::Fourth`].
-    pub fn begin_files(&self) {
-        self.writes_files.store(true, Ordering::Relaxed);
-    }
-
-    /// The same, and lets merges move large blocks out of the inner store.
-    pub fn begin_conversion(&self) {
-        self.begin_files();
-        self.converts.store(true, Ordering::Relaxed);
-    }
-
-    /// The space that large blocks take.
+    /// The space that blocks take.
     pub fn usage(&self) -> Usage {
         self.catalog().usage()
     }
@@ -118,23 +103,50 @@ impl SplitStore {
     /// whether there are any.
     pub fn note_deleted_files(&self) -> Result<bool, StoreError> {
         // In this order, because a file exists before a row names it.
-        let named = Vec::from_iter(self.catalog().files.values().map(|it| Arc::clone(&it.file)));
+        let named = self.files();
         let present = BTreeSet::from_iter(file::numbers(&*self.disk)?);
         let deleted = named.iter().filter(|file| !present.contains(&file.number));
         Ok(deleted.inspect(|file| file.note_damage()).count() > 0)
     }
 
-    /// Writes the large blocks of a checkpoint, unless an earlier release may still have to read the directory.
-    fn write_large(&self, checkpoint: &Checkpoint) -> Result<Option<Indexed>, StoreError> {
-        let large =
-            || checkpoint.blocks.iter().filter_map(|(id, it)| Some((*id, it.large()?.clone())));
-        let is_allowed = self.writes_files.load(Ordering::Relaxed)
-            || self.catalog().in_use().next().is_some()
-            || large().any(|(_, block)| Format::of_block(&block) >= Format::Fourth);
-        if !is_allowed {
-            return Ok(None);
+    /// Verifies the index and the outlines of the next file after this number, and returns its number. If they are
+    /// damaged, the next merge copies the file.
+    pub fn verify_keys_after(&self, number: u64) -> Result<Option<u64>, StoreError> {
+        let next = self.catalog().files.range(number + 1..).next().map(|it| Arc::clone(&it.1.file));
+        let (Some(file), mut window) = (next, Window::default()) else { return Ok(None) };
+        let mut verify = |(_, place)| file.outline(place, &mut window).map(drop);
+        match file.entries().and_then(|entries| entries.into_iter().try_for_each(&mut verify)) {
+            Err(StoreError::Corrupt(_)) => file.note_damage(),
+            verified => verified?,
         }
-        self.write(large().collect())
+        Ok(Some(file.number))
+    }
+
+    /// Adds the files that it writes to `fresh`, also if it fails.
+    fn commit_with(
+        &self,
+        checkpoint: &Checkpoint,
+        fresh: &mut Vec<Indexed>,
+    ) -> Result<(), StoreError> {
+        let inside_bytes = self.catalog().inside_bytes();
+        let is_for_file = for_files(&self.options, inside_bytes, &checkpoint.blocks)?;
+        let mut blocks = checkpoint.blocks.iter().filter(|(_, it)| is_for_file(it)).peekable();
+        // The blocks of a large delete take little memory only until they are encoded.
+        let file_bytes = (self.options.plan)().slack_bytes();
+        while blocks.peek().is_some() {
+            let (mut some, mut bytes) = (Vec::new(), 0);
+            while let Some((id, block)) = blocks.next_if(|_| bytes < file_bytes) {
+                bytes += block.encoded_len() as u64;
+                some.push((*id, block.encode()));
+            }
+            fresh.extend(self.write(some)?);
+        }
+        let last = self.inner.meta()?;
+        let (inner, change) = self.catalog().plan(checkpoint, fresh, last)?;
+        if active(Mutant::ValueFileDeletedEarly) {
+            change.emptied().for_each(|number| drop(self.disk.remove_file(&file::path(number))));
+        }
+        self.inner.commit(&inner).map(|()| self.catalog_mut().apply(change))
     }
 
     fn write(&self, blocks: Vec<(BlockId, Bytes)>) -> Result<Option<Indexed>, StoreError> {
@@ -142,7 +154,12 @@ impl SplitStore {
             return Ok(None);
         }
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        ValueFile::write(&*self.disk, number, blocks, SYNC_BYTES).map(Some)
+        let sync_bytes = (self.options.plan)().flush_bytes();
+        BlockFile::write(&*self.disk, &self.options, number, blocks, sync_bytes).map(Some)
+    }
+
+    fn files(&self) -> Vec<Arc<BlockFile>> {
+        self.catalog().files.values().map(|named| Arc::clone(&named.file)).collect()
     }
 
     fn writer(&self) -> MutexGuard<'_, ()> {
@@ -168,18 +185,34 @@ impl CheckpointStore for SplitStore {
         visit: &mut dyn FnMut(BlockId, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let _writer = self.writer();
-        let mut outlines = self.catalog().outlines();
-        let mut inside = BTreeMap::new();
-        self.inner.blocks(&mut |id, block| {
-            outlines.visit_before(Some(id), visit)?;
-            if LargeBlock::is_one(&block) {
-                inside.insert(id, block.len() as u64);
+        let (catalog, mut inside) = (self.catalog(), BTreeMap::new());
+        // For each file that has been begun: its number of blocks that were visited, and what was read ahead.
+        let mut windows = BTreeMap::<u64, (u64, Window)>::new();
+        let mut outline = |place: &Place| {
+            let (named, (visited, window)) =
+                (&catalog.files[&place.file], windows.entry(place.file).or_default());
+            let outline = named.file.outline(*place, window)?;
+            *visited += 1;
+            if *visited == named.live_blocks {
+                windows.remove(&place.file);
             }
+            outline.map_or_else(|| named.file.read(place.block), Ok)
+        };
+        let mut places = catalog.places.iter().peekable();
+        self.inner.blocks(&mut |id, block| {
+            while let Some((before, place)) = places.next_if(|(before, _)| **before < id) {
+                visit(*before, outline(place)?)?;
+            }
+            inside.insert(id, Inside::new(&block));
             visit(id, block)
         })?;
-        outlines.visit_before(None, visit)?;
-        self.catalog_mut().inside = inside;
-        Ok(())
+        places.try_for_each(|(id, place)| visit(*id, outline(place)?))?;
+        drop(catalog);
+        let (marks, mut catalog) = (self.inner.rows_of(Table::Dead)?, self.catalog_mut());
+        catalog.inside = inside;
+        marks.iter().try_for_each(|(id, row)| {
+            Marks::decode(id, Some(row)).map(|it| catalog.mark_inside(it))
+        })
     }
 
     fn rows(
@@ -187,14 +220,15 @@ impl CheckpointStore for SplitStore {
         visit: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let _writer = self.writer();
-        self.inner.rows(&mut |table, id, row| {
-            if table != Table::ValueFile {
-                return visit(table, id, row);
-            }
-            let number = file::number_of(&id)?;
-            let is_open = self.catalog().files.contains_key(&number);
-            if is_open { Ok(()) } else { Err(file::corrupt(number, "is missing")) }
-        })
+        self.inner.rows(&mut |table, id, row| match table {
+            Table::ValueFile | Table::Shard => Ok(()),
+            _ => visit(table, id, row),
+        })?;
+        let catalog = self.catalog();
+        let small = catalog.places.iter().filter(|(_, place)| place.small_records > 1);
+        let marks = small.map(|(&block, place)| Marks { block, dead: catalog.marks_at(*place) });
+        let mut rows = marks.filter(|marks| marks.dead != 0).map(Marks::encode);
+        rows.try_for_each(|(id, row)| visit(Table::Dead, id, row))
     }
 
     fn some_blocks(&self, ids: &[BlockId]) -> Result<Vec<Option<Bytes>>, StoreError> {
@@ -211,27 +245,36 @@ impl CheckpointStore for SplitStore {
             let catalog = self.catalog();
             let missing = (0..ids.len()).filter(|at| blocks[*at].is_none());
             let located = missing.filter_map(|at| Some((catalog.locate(ids[at])?, at)));
-            located.map(|((file, span), at)| (Arc::clone(file), span, at)).collect()
+            located.map(|((file, place), at)| (Arc::clone(file), place, at)).collect()
         };
         file::read_all(wanted, |at, block| blocks[at] = Some(block))?;
         Ok(blocks)
     }
 
-    fn commit(&self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
-        let _writer = self.writer();
-        let fresh = self.write_large(checkpoint)?;
-        let (inner, change) = self.catalog().plan(checkpoint, fresh.as_ref())?;
-        if active(Mutant::ValueFileDeletedEarly) {
-            change.emptied().for_each(|number| drop(self.disk.remove_file(&file::path(number))));
+    fn remains(&self, id: BlockId) -> Result<Option<(Bytes, Bytes)>, StoreError> {
+        let found = self.catalog().locate(id).map(|(file, place)| (Arc::clone(file), place));
+        let Some((file, place)) = found else { return Ok(None) };
+        // A start could not read a shard past its damage.
+        if file.is_outdated() {
+            file.note_damage();
         }
-        let committed = self.inner.commit(&inner);
-        match (&committed, fresh) {
-            (Ok(()), _) => self.catalog_mut().apply(change),
-            // The next attempt writes it again. After any other error, a durable row may name it.
-            (Err(StoreError::NoSpace), Some(fresh)) => {
-                self.disk.remove_file(&file::path(fresh.file.number)).map_err(failed)?;
+        match file.outline(place, &mut Window::default()) {
+            Ok(Some(outline)) if place.small_records > 0 => {
+                Ok(Some((outline, file.read(place.block)?)))
             }
-            (Err(_), _) => {}
+            Ok(_) | Err(StoreError::Corrupt(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn commit(&self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
+        let (_writer, mut fresh) = (self.writer(), Vec::new());
+        let committed = self.commit_with(checkpoint, &mut fresh);
+        // The next attempt writes them again. After any other error, a durable row may name them.
+        if matches!(committed, Err(StoreError::NoSpace)) {
+            for Indexed { file, .. } in fresh {
+                self.disk.remove_file(&file::path(file.number)).map_err(failed)?;
+            }
         }
         committed
     }
@@ -245,7 +288,7 @@ impl CheckpointStore for SplitStore {
     }
 
     fn expect_no_reads(&self) {
-        self.inner.expect_no_reads();
+        self.files().iter().for_each(|file| file.uncache());
     }
 
     fn take_damaged(&self) -> Vec<BlockId> {
@@ -272,6 +315,21 @@ impl CheckpointStore for SplitStore {
         self.is_suspect.store(is_suspect, Ordering::Release);
         Ok(())
     }
+}
+
+/// Picks those of these blocks that go to files, if the inner store has so many bytes of blocks.
+fn for_files(
+    options: &StoreOptions,
+    inside_bytes: u64,
+    blocks: &[(BlockId, BlockBytes)],
+) -> Result<impl Fn(&BlockBytes) -> bool + use<>, StoreError> {
+    let has_files = (options.raise)(Format::First)? >= Format::Fourth;
+    let is_large = move |block: &BlockBytes| has_files && block.is_large();
+    let others = blocks.iter().filter(|(_, block)| !is_large(block));
+    let bytes: u64 = others.map(|(_, block)| block.encoded_len() as u64).sum();
+    let takes_all = inside_bytes + bytes > (options.plan)().newest_bytes()
+        && (options.raise)(Format::Sixth)? >= Format::Sixth;
+    Ok(move |block: &BlockBytes| takes_all || is_large(block))
 }
 
 fn failed(error: io::Error) -> StoreError {

@@ -150,9 +150,6 @@ impl CheckpointStore for MemStore {
         let rows = device.committed.rows.iter().map(|((_, id), row)| id.len() + row.len());
         Ok(blocks.chain(rows).sum::<usize>() as u64)
     }
-
-    /// The data is in memory anyway.
-    fn expect_no_reads(&self) {}
 }
 
 impl CommittedContent {

@@ -36,16 +36,18 @@ pub enum Format {
     Fourth = 4,
     /// Adds shards of blocks, values that were declared lost, and imports.
     Fifth = 5,
+    /// Replaces shards and files of large values by files for all blocks.
+    Sixth = 6,
 }
 
 impl Format {
     /// The newest format that this program reads.
-    pub const NEWEST: Self = Self::Fifth;
+    pub const NEWEST: Self = Self::Sixth;
 
     /// The format with this number.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
-        [Self::First, Self::Second, Self::Third, Self::Fourth, Self::Fifth]
+        [Self::First, Self::Second, Self::Third, Self::Fourth, Self::Fifth, Self::Sixth]
             .into_iter()
             .find(|format| *format as u32 == number)
     }

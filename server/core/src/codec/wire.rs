@@ -110,12 +110,20 @@ impl Writer {
 }
 
 /// Appends a LEB128 varint.
-pub(crate) fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
+pub fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         buffer.push((value & 0x7f) as u8 | 0x80);
         value >>= 7;
     }
     buffer.push((value & 0x7f) as u8);
+}
+
+/// Takes such a number from the front of these bytes.
+pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut input = Reader::new(*bytes);
+    let value = input.u64().ok()?;
+    *bytes = &bytes[bytes.len() - input.remaining()..];
+    Some(value)
 }
 
 /// Length of a LEB128 varint.

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(crate) use self::compressed::CompressedBlock;
-pub use self::outline::LargeBlock;
-pub(crate) use self::outline::{Outline, Recovered, Summary};
+pub use self::outline::OutlinedBlock;
+pub(crate) use self::outline::{Outline, Recovered};
 pub(crate) use self::tombstones::Tombstones;
 use super::record::Record;
 use crate::checkpoint::BlockId;

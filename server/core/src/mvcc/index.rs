@@ -229,9 +229,9 @@ impl KeyIndex {
         self.live_keys
     }
 
-    /// The most bytes that deleting all keys would add to the history.
+    /// The most bytes that deleting all keys would add to the store, which has each key in a block and in its outline.
     pub(crate) fn tombstone_bytes(&self) -> u64 {
-        self.live_key_bytes + TOMBSTONE_BYTES * self.live_keys()
+        2 * self.live_key_bytes + TOMBSTONE_BYTES * self.live_keys()
     }
 
     /// Bytes of all records in the index.

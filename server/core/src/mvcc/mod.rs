@@ -31,7 +31,7 @@ pub(crate) mod write;
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-pub use self::block::LargeBlock;
+pub use self::block::OutlinedBlock;
 use self::history::History;
 use self::index::KeyIndex;
 use crate::lease::table::Leases;

@@ -1,7 +1,7 @@
 //! Opening: rebuilds the state from the rows and blocks of the last checkpoint, and trusts none of them.
 //!
 //! Every checksum, every count and the live hash must agree with the checkpoint's meta. Otherwise this member must not
-//! serve the state: it has to be replaced. Large values are not read, because their outlines have their length and hash,
+//! serve the state: it has to be replaced. Values in files are not read, because their outlines have their length and hash,
 //! unless the member has given up repairing them one by one.
 
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use crate::command::Membership;
 use crate::compression::Dictionary;
 use crate::ids::{ChangeId, LeaseId, LogId, Revision};
 use crate::mutants::{Mutant, active};
-use crate::mvcc::block::{Recovered, Summary};
+use crate::mvcc::block::Recovered;
 use crate::mvcc::history::History;
-use crate::mvcc::index::{Latest, Version};
+use crate::mvcc::index::Version;
 use crate::mvcc::{Keys, Shared};
 use crate::outcome::{Fatal, ReadError};
 use crate::sessions::{Sessions, SharedSessions};
@@ -220,14 +220,16 @@ impl Recovery<'_> {
         let block = Recovered::decode(id, bytes)?;
         self.shared.history.recover(id, &block, dead, later)?;
         let mut keys = self.shared.write();
-        for (place, summary) in (0_u8..).zip(block.summaries()) {
-            let change = summary.record.change;
+        for (place, summary) in (0_u8..).zip(&block.summaries) {
+            let change = summary.change;
             if change <= self.last || change.main > self.meta.revision {
                 return Err(Fatal::Store(format!("change {change} is out of order")));
             }
             self.last = change;
             if dead & (1 << place) == 0 {
-                index(&mut keys, &summary, place)?;
+                let version =
+                    Version::new(change, place, summary.put.is_none(), summary.plain_bytes);
+                keys.index.push(block.key(summary), version, summary.put.unwrap_or_default());
             }
         }
         Ok(())
@@ -269,24 +271,4 @@ impl Recovery<'_> {
         }
         Ok(())
     }
-}
-
-fn index(keys: &mut Keys, summary: &Summary<'_>, place: u8) -> Result<(), Fatal> {
-    let record = summary.record;
-    let kv = record
-        .fields()
-        .map_err(|error| Fatal::Store(format!("record {}: {error}", record.change)))?;
-    let version = Version::new(record.change, place, record.tombstone, summary.plain_bytes());
-    let latest = if record.tombstone {
-        Latest::default()
-    } else {
-        Latest {
-            create: kv.create_revision,
-            version: kv.version,
-            lease: kv.lease,
-            row_hash: summary.live_hash(),
-        }
-    };
-    keys.index.push(&record.bytes[kv.key], version, latest);
-    Ok(())
 }

@@ -125,9 +125,9 @@ impl Hole {
         self.missing.push((Record::stub(change, &kv, hash, version.bytes()), place));
     }
 
-    /// Fills in what needs no other member: the cache's records, and stubs for those that no read may need any more.
+    /// Fills in what needs no other member: the intact records, and stubs for those that no read may need any more.
     pub fn settle(&mut self, view: &View) {
-        for record in std::mem::take(&mut self.block.cached) {
+        for record in std::mem::take(&mut self.block.intact) {
             self.offer(record.change, record.bytes);
         }
         let Keys { index, lost, .. } = &*view.parts.shared.read();

@@ -105,7 +105,7 @@ impl View {
         for op in ops {
             let Op::DeleteRange(delete) = op else { continue };
             reader.walk(&delete.range, self.revision(), None, |found| {
-                bytes += TOMBSTONE_BYTES + found.key.len() as u64;
+                bytes += TOMBSTONE_BYTES + 2 * found.key.len() as u64;
                 Ok(ControlFlow::Continue(()))
             })?;
         }

@@ -2,16 +2,19 @@
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
+use kvd_core::codec::Format;
 use kvd_core::ids::{ClusterId, Index, MemberId};
 use kvd_core::state::State;
 use kvd_proto::peer::FetchStateRequest;
 
 use super::facts::{Members, Search};
 use super::join::members_now;
+use super::roll_call::greet;
 use crate::agreement::{self, verdict::contradicted};
 use crate::peer::dialer::Dialer;
 use crate::peer::pool::{Lane, Peers};
 use crate::raft::{Installer, SnapshotError};
+use crate::stores::Stores;
 use crate::threads::ReaderPool;
 
 /// After so many rounds in which no member had a state, the log says what would help.
@@ -25,6 +28,7 @@ pub(super) struct Fetcher<'a> {
     pub(super) peers: &'a Peers,
     pub(super) readers: &'a ReaderPool,
     pub(super) installer: &'a Installer,
+    pub(super) stores: &'a dyn Stores,
 }
 
 impl Fetcher<'_> {
@@ -45,6 +49,11 @@ impl Fetcher<'_> {
         let others = self.others(search).await;
         join_all(others.iter().map(|(id, urls)| self.peers.look_up(*id, urls))).await;
         let told = agreement::ask(self.peers, others.clone().into_iter().collect()).await;
+        if self.stores.format() < Format::NEWEST {
+            let heard = greet(self.peers, &others).await;
+            let is_upgraded = self.peers.are_upgraded(heard.iter().map(|(id, _)| id), false);
+            self.stores.allow_newest_format(is_upgraded && !heard.is_empty());
+        }
         for (id, urls) in others.iter().filter(|(id, _)| only.is_none_or(|only| only.contains(id)))
         {
             // A wrong state must not spread.

@@ -478,6 +478,7 @@ impl Starting {
             peers: &self.peers,
             readers: &self.readers,
             installer: &self.installer(),
+            stores: &*self.world.stores,
         };
         let search = self.facts.search.as_mut().expect("the plan asks for sources first");
         let state = tokio::select! {

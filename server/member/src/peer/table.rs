@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use super::address::Address;
 use super::contact::{Contact, Round};
-use super::identity::{OTHER_CLUSTER, OUTDATED, PREVIOUS_MINOR};
+use super::identity::{OTHER_CLUSTER, OUTDATED, PREVIOUS_MINOR, PROTOCOL};
 use super::pool::{CallError, Lane, Peers};
 use super::suspicion::Suspicion;
 use crate::presence::millis;
@@ -119,6 +119,21 @@ impl Peers {
     /// The minor version of the protocol with which a member was last heard.
     pub(super) fn minor_of(&self, member: MemberId) -> Option<u32> {
         self.table().get(&member)?.minor
+    }
+
+    /// Whether all these members run this release. A member without a state has nothing that the previous release could
+    /// take back, so it need not wait for those that do not respond.
+    pub(crate) fn are_upgraded<'a>(
+        &self,
+        mut members: impl Iterator<Item = &'a MemberId>,
+        has_state: bool,
+    ) -> bool {
+        let table = self.table();
+        let is_upgraded = |it: &PeerStatus| match it.minor {
+            Some(minor) => minor >= PROTOCOL.1,
+            None => !has_state && it.contact.failure.is_some(),
+        };
+        members.all(|id| *id == self.inner.own.member_id || table.get(id).is_some_and(is_upgraded))
     }
 
     /// Refuses a member that was last heard with a release before the previous one. It would stop at newer entries.

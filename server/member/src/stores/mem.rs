@@ -1,5 +1,5 @@
 //! Stores in memory, which tests and the simulator use in place of sled. A simulated crash keeps exactly what was
-//! committed, even in the middle of a commit. Large values are in real files of values, on a simulated disk.
+//! committed, even in the middle of a commit. All but the newest blocks are in real files, on a simulated disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,12 +8,11 @@ use bytes::Bytes;
 use kvd_core::checkpoint::mem::{Fault, MemStore};
 use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
-use kvd_core::mvcc::LargeBlock;
 use kvd_core::state::State;
 use kvd_storage::fs::SimDisk;
-use kvd_storage::sled_store::ShardedStore;
+use kvd_storage::sled_store::{MirroredStore, StoreOptions};
 use kvd_storage::space::Plan;
-use kvd_storage::split_store::{Filling, SplitStore};
+use kvd_storage::split_store::{Filling, Rest, SplitStore};
 use parking_lot::Mutex;
 
 use super::turns::Turn;
@@ -21,6 +20,11 @@ use super::{FinishedStore, NewStore, Renewal, Renewed, Stores};
 
 /// How many steps a renewal takes: enough for other work to come in between.
 const RENEWAL_STEPS: u32 = 50;
+
+/// Small sizes, so that the few values of a simulation reach the files.
+fn options() -> StoreOptions {
+    StoreOptions::for_tests(Plan::new(512, 8 << 20))
+}
 
 /// The stores of one simulated member; clones share them.
 #[derive(Clone)]
@@ -41,7 +45,7 @@ struct Stored {
 impl Stored {
     fn open(inner: MemStore, disk: SimDisk) -> Self {
         let inner = Arc::new(inner);
-        let store = SplitStore::open(Arc::clone(&inner) as _, Arc::new(disk.clone()));
+        let store = SplitStore::open(Arc::clone(&inner) as _, Arc::new(disk.clone()), options());
         Self {
             store: Arc::new(store.expect("a power cut leaves the files of the last commit")),
             inner,
@@ -84,7 +88,7 @@ impl MemStores {
         self.live.lock().inner.is_cut()
     }
 
-    /// The disk with the live store's files of values.
+    /// The disk with the live store's files of blocks.
     #[must_use]
     pub fn disk(&self) -> SimDisk {
         self.live.lock().disk.clone()
@@ -118,11 +122,11 @@ impl Stores for MemStores {
 
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
         let (blocks, rows, disk) = (Vec::new(), Vec::new(), SimDisk::new());
-        let files = Filling::new(Arc::new(disk.clone()), Plan::AMPLE, Plan::AMPLE.flush_bytes());
+        let files = Filling::new(Arc::new(disk.clone()), options(), Plan::AMPLE.flush_bytes());
         Ok(Box::new(New { blocks, rows, files, disk, stores: self.clone() }))
     }
 
-    fn sled(&self) -> Option<Arc<ShardedStore>> {
+    fn sled(&self) -> Option<Arc<MirroredStore>> {
         None
     }
 
@@ -130,7 +134,7 @@ impl Stores for MemStores {
         Ok(())
     }
 
-    fn allow_shards(&self) {}
+    fn allow_newest_format(&self, _is_allowed: bool) {}
 
     fn supersede(&self) -> Result<(), StoreError> {
         self.is_superseded.store(true, Ordering::Relaxed);
@@ -172,7 +176,7 @@ impl Renewal for InPlace {
 }
 
 struct New {
-    blocks: Vec<(BlockId, Bytes)>,
+    blocks: Rest,
     rows: Vec<(Table, Bytes, Option<Bytes>)>,
     files: Filling,
     disk: SimDisk,
@@ -181,10 +185,7 @@ struct New {
 
 impl NewStore for New {
     fn put_block(&mut self, id: BlockId, block: Bytes) -> Result<(), StoreError> {
-        if LargeBlock::is_one(&block) {
-            return self.files.put(id, &block);
-        }
-        self.blocks.push((id, block));
+        self.blocks.extend(self.files.put(id, &block)?);
         Ok(())
     }
 
@@ -194,12 +195,13 @@ impl NewStore for New {
     }
 
     fn finish(mut self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError> {
-        let (meta, files) = self.files.finish(meta)?;
-        self.rows.extend(files.into_iter().map(|(id, row)| (Table::ValueFile, id, Some(row))));
+        let (meta, blocks, files) = self.files.finish(meta)?;
+        self.blocks.extend(blocks);
+        self.rows.extend(files.into_iter().map(|(table, id, row)| (table, id, Some(row))));
         let store = MemStore::new();
         store.commit(&Checkpoint {
             meta,
-            blocks: self.blocks.into_iter().map(|(id, block)| (id, block.into())).collect(),
+            blocks: self.blocks,
             rows: self.rows,
             freed: Vec::new(),
         })?;

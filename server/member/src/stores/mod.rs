@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::state::State;
-use kvd_storage::sled_store::ShardedStore;
+use kvd_storage::sled_store::MirroredStore;
 use kvd_storage::split_store::SplitStore;
 
 use self::turns::Turn;
@@ -35,7 +35,7 @@ pub trait Stores: Send + Sync {
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError>;
 
     /// The live store's part in sled; `None` in the simulator.
-    fn sled(&self) -> Option<Arc<ShardedStore>>;
+    fn sled(&self) -> Option<Arc<MirroredStore>>;
 
     /// Deletes the stores that a failed start would have needed.
     fn note_running(&self) -> Result<(), StoreError>;
@@ -45,10 +45,10 @@ pub trait Stores: Send + Sync {
         Ok(())
     }
 
-    /// Lets stores have shards from now on, which releases before 0.3.0 cannot read.
-    fn allow_shards(&self);
+    /// Says whether the stores may begin the newest format, which the previous release cannot read.
+    fn allow_newest_format(&self, is_allowed: bool);
 
-    /// Begins to copy the head of the live store without its garbage, while it stays in use. Only one new store is built
+    /// Begins to copy the live store's file of sled without its garbage, while it stays in use. Only one new store is built
     /// at a time, for any purpose: `turn` is held until nothing is written any more.
     fn renew(&self, turn: Turn) -> Result<Box<dyn Renewal>, StoreError>;
 
@@ -81,7 +81,7 @@ pub trait NewStore: Send {
     fn finish(self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError>;
 }
 
-/// Copies the head of the live store. If it is dropped, what was copied is deleted after the next start.
+/// Copies the live store's file of sled. If it is dropped, what was copied is deleted after the next start.
 pub trait Renewal: Send {
     /// Continues for some milliseconds. After an error the member must stop.
     fn step(&mut self) -> Result<Renewed, StoreError>;
@@ -95,7 +95,7 @@ pub trait Renewal: Send {
 pub enum Renewed {
     /// There is more to do.
     Partly,
-    /// The copy has taken the head's place, durably.
+    /// The copy has taken the original's place, durably.
     Entirely,
     /// There was no room, or the store was written to faster than it could be copied: the renewal must be given up.
     Vain,

@@ -2,20 +2,17 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
-use kvd_core::mvcc::LargeBlock;
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDir, DataDirError};
 use kvd_storage::fs::RealDisk;
 use kvd_storage::receive::Receiver;
-use kvd_storage::sled_store::{
-    Copied, MayShard, OpenError, Rewrite, ShardedStore, SledStore, StoreOptions,
-};
+use kvd_storage::sled_store::{MirroredStore, OpenError, Rewrite, SledStore, StoreOptions};
 use kvd_storage::space::SpaceWatch;
 use kvd_storage::split_store::SplitStore;
 use kvd_telemetry::metrics::Meters;
@@ -38,20 +35,23 @@ struct Shared {
     data_dir: Mutex<DataDir>,
     options: StoreOptions,
     volume: Arc<SpaceWatch>,
-    allows_shards: AtomicBool,
+    may_raise: AtomicBool,
 }
 
 /// The store of one state, and its part in sled.
 #[derive(Clone)]
 struct Stored {
     store: Arc<SplitStore>,
-    sled: Arc<ShardedStore>,
+    sled: Arc<MirroredStore>,
 }
 
 impl Stored {
-    fn open(sled: ShardedStore) -> Result<Self, StoreError> {
+    fn open(sled: MirroredStore, options: &StoreOptions) -> Result<Self, StoreError> {
         let (disk, sled) = (Arc::new(RealDisk::new(sled.dir())), Arc::new(sled));
-        Ok(Self { store: Arc::new(SplitStore::open(Arc::clone(&sled) as _, disk)?), sled })
+        Ok(Self {
+            store: Arc::new(SplitStore::open(Arc::clone(&sled) as _, disk, options.clone())?),
+            sled,
+        })
     }
 }
 
@@ -66,15 +66,20 @@ impl SledStores {
     ) -> Result<(Self, LiveState), OpenError> {
         let (syncs, room, plan) =
             (meters.store_syncs.clone(), Arc::clone(&volume), Arc::clone(&volume));
-        let options = StoreOptions {
-            flushed: Arc::new(move |took| syncs.observe(took.as_secs_f64())),
-            rest: Arc::new(rest),
-            room: Arc::new(move |bytes| room.make_room(bytes)),
-            plan: Arc::new(move || plan.plan()),
-            cache_bytes: memory.bytes(Use::StoreCache),
-        };
-        let (data_dir, allows_shards) = (Mutex::new(data_dir), AtomicBool::new(false));
-        let shared = Arc::new(Shared { data_dir, options, volume, allows_shards });
+        let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
+            let shared = Weak::clone(shared);
+            let options = StoreOptions {
+                flushed: Arc::new(move |took| syncs.observe(took.as_secs_f64())),
+                rest: Arc::new(rest),
+                room: Arc::new(move |bytes| room.make_room(bytes)),
+                plan: Arc::new(move || plan.plan()),
+                raise: Arc::new(move |format| {
+                    shared.upgrade().ok_or_else(|| failed("the member stops"))?.raise(format)
+                }),
+                cache_bytes: memory.bytes(Use::StoreCache),
+            };
+            Shared { data_dir: Mutex::new(data_dir), options, volume, may_raise: false.into() }
+        });
         let mut data_dir = shared.data_dir();
         if data_dir.remove_superseded().map_err(|error| unusable(data_dir.root(), error))? {
             tracing::warn!(
@@ -121,7 +126,7 @@ impl Shared {
         self.data_dir.lock()
     }
 
-    fn open_live(self: &Arc<Self>, data_dir: &mut DataDir) -> Result<(Stored, State), OpenError> {
+    fn open_live(&self, data_dir: &mut DataDir) -> Result<(Stored, State), OpenError> {
         let root = data_dir.root().to_owned();
         let at = |error| unusable(&root, error);
         if let Some(path) = data_dir.state() {
@@ -140,24 +145,24 @@ impl Shared {
     }
 
     /// Opens a live store and the state in it.
-    fn open_state(self: &Arc<Self>, path: &Path) -> Result<(Stored, State), OpenError> {
-        SledStore::open_and_read(path, self.options.clone(), |head| {
-            let stored = Stored::open(ShardedStore::open(head, self.may_shard())?)?;
+    fn open_state(&self, path: &Path) -> Result<(Stored, State), OpenError> {
+        MirroredStore::open_and_read(path, self.options.clone(), |sled| {
+            let stored = Stored::open(sled, &self.options)?;
             let state = State::open(Arc::clone(&stored.store) as _, StateOptions::DEFAULT);
             Ok((stored, state?))
         })
     }
 
-    fn may_shard(self: &Arc<Self>) -> MayShard {
-        let shared = Arc::downgrade(self);
-        Arc::new(move || {
-            let Some(shared) = shared.upgrade() else { return Ok(false) };
-            let mut data_dir = shared.data_dir();
-            if shared.allows_shards.load(Ordering::Relaxed) && shared.volume.make_room_for_file() {
-                data_dir.require(Format::of_rows(Table::Shard)).map_err(failed)?;
-            }
-            Ok(data_dir.format() >= Format::of_rows(Table::Shard))
-        })
+    fn raise(&self, format: Format) -> Result<Format, StoreError> {
+        let mut data_dir = self.data_dir();
+        if format > data_dir.format()
+            && self.may_raise.load(Ordering::Relaxed)
+            && self.volume.make_room_for_file()
+        {
+            data_dir.require(format).map_err(failed)?;
+            tracing::info!(format = format as u32, "the data directory has a new format");
+        }
+        Ok(data_dir.format())
     }
 }
 
@@ -166,7 +171,7 @@ impl Stores for SledStores {
         Arc::clone(&self.live.lock().store)
     }
 
-    fn sled(&self) -> Option<Arc<ShardedStore>> {
+    fn sled(&self) -> Option<Arc<MirroredStore>> {
         Some(Arc::clone(&self.live.lock().sled))
     }
 
@@ -181,8 +186,8 @@ impl Stores for SledStores {
         Ok(())
     }
 
-    fn allow_shards(&self) {
-        self.shared.allows_shards.store(true, Ordering::Relaxed);
+    fn allow_newest_format(&self, is_allowed: bool) {
+        self.shared.may_raise.store(is_allowed, Ordering::Relaxed);
     }
 
     fn create(&self) -> Result<Box<dyn NewStore>, StoreError> {
@@ -192,14 +197,14 @@ impl Stores for SledStores {
         drop(data_dir);
         let (shared, live) = (Arc::clone(&self.shared), Arc::clone(&self.live));
         let place = NewFolder { number, path, shared, live };
-        let head = SledStore::open(&place.path, self.shared.options.clone()).map_err(Into::into);
-        let receiver = Receiver::new(place.noting(head)?, self.shared.may_shard())?;
+        let sled = SledStore::open(&place.path, self.shared.options.clone()).map_err(Into::into);
+        let receiver = Receiver::new(place.noting(sled)?)?;
         Ok(Box::new(New { receiver, place }))
     }
 
     fn renew(&self, turn: Turn) -> Result<Box<dyn Renewal>, StoreError> {
         let sled = Arc::clone(&self.live.lock().sled);
-        Ok(Box::new(Renewing { copy: Some(sled.copy_head()?), sled, turn: Some(turn) }))
+        Ok(Box::new(Renewing { copy: Some(sled.begin_copy()?), sled, turn: Some(turn) }))
     }
 
     fn supersede(&self) -> Result<(), StoreError> {
@@ -264,15 +269,8 @@ struct New {
 
 impl NewStore for New {
     fn put_block(&mut self, id: BlockId, block: Bytes) -> Result<(), StoreError> {
-        let mut data_dir = self.place.shared.data_dir();
-        data_dir.require(Format::of_block(&block)).map_err(failed)?;
-        let has_files = data_dir.format() >= Format::Fourth;
-        drop(data_dir);
-        self.place.noting(if has_files && LargeBlock::is_one(&block) {
-            self.receiver.put_large(id, &block)
-        } else {
-            self.receiver.put_block(id, &block)
-        })
+        self.place.shared.data_dir().require(Format::of_block(&block)).map_err(failed)?;
+        self.place.noting(self.receiver.put_block(id, &block))
     }
 
     fn put_row(&mut self, table: Table, id: Bytes, row: Bytes) -> Result<(), StoreError> {
@@ -286,7 +284,8 @@ impl NewStore for New {
     }
 
     fn finish(self: Box<Self>, meta: &Meta) -> Result<Box<dyn FinishedStore>, StoreError> {
-        let stored = self.receiver.finish(meta.clone()).and_then(Stored::open);
+        let stored = self.receiver.finish(meta.clone());
+        let stored = stored.and_then(|sled| Stored::open(sled, &self.place.shared.options));
         let stored = self.place.noting(stored).inspect_err(|_| self.place.remove())?;
         Ok(Box::new(Finished { stored, place: self.place }))
     }
@@ -313,26 +312,22 @@ impl FinishedStore for Finished {
     }
 }
 
-/// Copies the head of the live store.
+/// Copies the live store's file of sled.
 struct Renewing {
     copy: Option<Rewrite>,
-    sled: Arc<ShardedStore>,
+    sled: Arc<MirroredStore>,
     /// Held until this is dropped.
     turn: Option<Turn>,
 }
 
 impl Renewal for Renewing {
     fn step(&mut self) -> Result<Renewed, StoreError> {
-        let Some(mut copy) = self.copy.take() else { return Ok(Renewed::Entirely) };
-        let renewed = match copy.step() {
-            Ok(Copied::Partly) => {
-                self.copy = Some(copy);
-                Ok(Renewed::Partly)
-            }
-            Ok(Copied::Nearly) => self.sled.replace_head(copy).map(|()| Renewed::Entirely),
-            copied => copied.map(|_outrun| Renewed::Vain),
+        let Some(copy) = self.copy.take() else { return Ok(Renewed::Entirely) };
+        self.copy = match self.sled.copy(copy) {
+            Err(StoreError::NoSpace) => return Ok(Renewed::Vain),
+            rest => rest?,
         };
-        if matches!(renewed, Err(StoreError::NoSpace)) { Ok(Renewed::Vain) } else { renewed }
+        Ok(if self.copy.is_some() { Renewed::Partly } else { Renewed::Entirely })
     }
 
     fn give_up(mut self: Box<Self>) {

@@ -111,11 +111,15 @@ impl Tasks {
             "probes",
             Until::Stopped,
             &Handle::current(),
-            probes::run(cluster(), config.founders.clone()),
+            probes::run(
+                cluster(),
+                config.founders.clone(),
+                Arc::clone(&handles.world.stores),
+                inputs.store_changes.clone(),
+            ),
         );
         let news = News::new(cluster(), handles.leader_changes.clone(), inputs.founds);
-        let (health, stores) = (handles.health.clone(), Arc::clone(&handles.world.stores));
-        let steward = steward::run(cluster(), health, news, Outgrown::new(handles), stores);
+        let steward = steward::run(cluster(), handles.health.clone(), news, Outgrown::new(handles));
         self.upkeep("verdict", steward);
         self.upkeep("removal", Removal::new(handles).run());
         self.upkeep("readiness", Readiness::new(handles, requests).run());

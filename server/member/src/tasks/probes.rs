@@ -7,27 +7,42 @@
 //! again, the leader ends its backoff for entries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::ids::MemberId;
 use kvd_proto::peer::Report;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cluster::Cluster;
 use crate::peer::contact::Round;
 use crate::peer::link::Link;
 use crate::peer::pool::{CallError, Lane};
+use crate::stores::Stores;
 
 /// Members with their peer URLs.
 type Members = BTreeMap<MemberId, Vec<String>>;
 
 /// Keeps one probe running for each other member.
-pub(super) async fn run(cluster: Cluster, started_with: Members) {
+pub(super) async fn run(
+    cluster: Cluster,
+    started_with: Members,
+    stores: Arc<dyn Stores>,
+    store_changes: watch::Sender<()>,
+) {
+    let (has_state, mut was_upgraded) = (stores.live().meta().is_ok_and(|it| it.is_some()), false);
     let (peers, mut probed) = (&cluster.peers, BTreeSet::from([cluster.own_id()]));
     let (mut probes, mut hurried) = (FuturesUnordered::new(), peers.hurried());
     loop {
         let members = members(&cluster, &started_with);
         peers.keep(|member| members.contains_key(&member));
+        let is_upgraded = peers.are_upgraded(members.keys(), has_state);
+        stores.allow_newest_format(is_upgraded);
+        store_changes.send_if_modified(|()| {
+            !std::mem::replace(&mut was_upgraded, is_upgraded) && is_upgraded
+        });
         for member in members.into_keys().filter(|member| probed.insert(*member)) {
             let probe = Probe { cluster: &cluster, member, round: 0, silent: None };
             probes.push(probe.run(&started_with));

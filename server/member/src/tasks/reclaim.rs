@@ -1,9 +1,9 @@
 //! Frees disk space while the member serves, one part of the store at a time.
 //!
 //! ```text
-//!   files of values   live blocks -> a new file; the old ones are deleted
-//!   shards            live records -> new blocks, which checkpoints write to the newest shard; the old one is deleted
-//!   head              its blocks move to shards likewise, or are packed in place; then the rest is copied
+//!   files of blocks   live small records -> new blocks, which checkpoints write; other live blocks -> a new file;
+//!                     the old files are deleted
+//!   head              sled's file: its sparse blocks are packed, and then it is copied
 //! ```
 //! A pause of at least the same length follows each step, so that the log gets the disk and clients get the processor
 //! in between, unless space is short. The process may die at any moment: the last checkpoint is always complete. Every
@@ -11,7 +11,7 @@
 //!
 //! Parts are copied, because writing the state anew would need a View for the whole time, which blocks compaction.
 //!
-//! - A file of values or a shard is chosen if a fifth of it is dead; 1/32 suffices if space is short, and otherwise any
+//! - A file is chosen if a fifth of it is dead; 1/32 suffices if space is short, and otherwise any
 //!   dead byte if a client asks (`Defragment`). The head is copied if a quarter of it is garbage, or half without a
 //!   compaction.
 //! - A part is copied only if its live records fit. While space is short, they may take the critical bytes and the
@@ -26,7 +26,6 @@
 mod choice;
 mod secrets;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,13 +33,13 @@ use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
 use kvd_core::compression::Compressor;
 use kvd_core::ids::Revision;
 use kvd_core::view::{BlockUse, ReadError, Sparse};
-use kvd_storage::sled_store::{Part, ShardUse, ShardedStore};
+use kvd_storage::sled_store::MirroredStore;
 use kvd_storage::space::{Level, Room};
-use kvd_storage::split_store::{Effort, SplitStore};
+use kvd_storage::split_store::{Effort, Merged, SplitStore};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use self::choice::{Head, effort, fits, sparse_shards};
+use self::choice::{Head, effort, fits};
 use crate::apply::{Applier, Repack};
 use crate::fence::Fence;
 use crate::handles::Handles;
@@ -55,17 +54,15 @@ use crate::stores::{Renewed, Stores};
 use crate::threads::ReaderPool;
 
 /// The live store, and its part in sled if it has one.
-type Live = (Arc<SplitStore>, Option<Arc<ShardedStore>>);
+type Live = (Arc<SplitStore>, Option<Arc<MirroredStore>>);
 
 /// The sizes of the live store's parts.
 #[derive(Default)]
 struct Sizes {
     bytes: u64,
-    /// Bytes of dead blocks in files of values.
+    /// Bytes of dead records in files.
     dead_in_files: u64,
-    shards: Vec<ShardUse>,
     head: Head,
-    head_blocks: u64,
 }
 
 /// Whether most of a state is older revisions of its keys, which are rarely read.
@@ -90,8 +87,6 @@ pub(super) struct Reclaim {
     turns: Turns,
     /// The generation of the state and its compaction mark, when dead records were last counted.
     counted: (u64, Option<Revision>),
-    /// For each shard, the bytes of dead records in its live blocks at that time.
-    dead_bytes: BTreeMap<u64, u64>,
     /// The head after its last copy, and the compaction whose garbage that left out.
     last_head: (Option<Head>, Option<Revision>),
     /// After a failed copy of the head, the time of the next attempt.
@@ -118,7 +113,6 @@ impl Reclaim {
             aside,
             turns,
             counted: (0, None),
-            dead_bytes: BTreeMap::new(),
             last_head: (None, handles.applier.published().view().compacted()),
             not_before: Instant::now(),
         }
@@ -192,17 +186,16 @@ impl Reclaim {
             self.uncache_history().await;
         }
         if self.counted != mark {
-            self.dead_bytes.clear();
-            if before.bytes > before.head.taken {
-                self.count_dead().await?;
+            // The store learns of dead records only from a checkpoint.
+            if before.bytes > self.room().plan.negligible_bytes().min(before.head.taken) {
+                self.checkpoints.of_now(&self.applier).await?;
             }
             self.counted = (mark.0, mark.1.filter(|_| is_swept));
         }
         let done = self.free_parts(is_asked).await;
         let after = self.sizes().await?;
         let needed = after.head.needed(self.last_head.0, self.room().plan);
-        let in_shards: u64 = after.shards.iter().map(|it| it.bytes - it.live_bytes).sum();
-        let garbage = after.dead_in_files + in_shards + after.head.taken.saturating_sub(needed);
+        let garbage = after.dead_in_files + after.head.taken.saturating_sub(needed);
         let stored = self.applier.published().view().stored_bytes();
         let mut store = self.space.store();
         store.overhead_bytes = after.bytes.saturating_sub(garbage + stored);
@@ -229,101 +222,54 @@ impl Reclaim {
         }
     }
 
-    /// Returns whether a part in sled was freed. A part that has no room does not hold up the others: they may make it.
+    /// Returns whether garbage was freed. A part that has no room does not hold up the others: they may make it.
     async fn free_parts(&mut self, is_asked: bool) -> Result<bool, ReclaimError> {
-        let unless_fatal = |done: Result<bool, ReclaimError>| match done {
-            Err(error @ ReclaimError::Fatal(_)) => Err(error),
-            done => Ok(done),
-        };
-        let lacks_head = self.stores.sled().is_some_and(|sled| sled.lacks_head());
-        let files = unless_fatal(self.merge_files(is_asked).await.map(|()| false))?;
-        let shards = unless_fatal(self.empty_shards(is_asked).await)?;
-        Ok(self.renew_head(is_asked || lacks_head).await? | shards? | files?)
+        let lacks_head = self.stores.sled().is_some_and(|sled| sled.lacks_file());
+        let files = self.merge_files(is_asked).await;
+        if matches!(files, Err(ReclaimError::Fatal(_))) {
+            return files;
+        }
+        Ok(self.renew_head(is_asked || lacks_head).await? | files?)
     }
 
-    /// Counts the dead records in shards. The store learns of dead blocks only from a checkpoint, and of dead records not
-    /// at all.
-    async fn count_dead(&mut self) -> Result<(), ReclaimError> {
-        self.checkpoints.of_now(&self.applier).await?;
-        let view = self.applier.published().view();
-        let Some(sled) = self.stores.sled() else { return Ok(()) };
-        let count = move || {
-            let mut dead_bytes = BTreeMap::new();
-            view.each_block(&mut |BlockUse { id, records, dead }| {
-                if dead > 0
-                    && let (Part::Shard(number), bytes) = sled.part_of(id)
-                {
-                    *dead_bytes.entry(number).or_default() +=
-                        bytes * u64::from(dead) / u64::from(records);
+    /// Merges files, until none is worth it. Returns whether blocks were packed for that.
+    async fn merge_files(&self, is_asked: bool) -> Result<bool, ReclaimError> {
+        if is_asked {
+            // Otherwise they could take their dead records along into a new file.
+            self.pack(|store, block| block.dead > 0 && !store.has_in_file(block.id)).await?;
+        }
+        let (files_below, mut has_packed) = (self.stores.live().next_number(), false);
+        loop {
+            self.delete_unnamed().await?;
+            let effort = Effort { files_below, ..effort(self.room(), is_asked) };
+            match self.step(move |(store, _)| store.merge(effort)).await? {
+                Merged::Nothing => return Ok(has_packed),
+                Merged::Staged => {
+                    self.space.store().freed = None;
+                    self.checkpoints.of_now(&self.applier).await?;
+                    tracing::debug!("merged files of values");
                 }
-            });
-            dead_bytes
-        };
-        self.dead_bytes = self.readers.run(count).await.ok_or(ReclaimError::Stopping)?;
-        Ok(())
-    }
-
-    /// Merges files of values, until none is worth it.
-    async fn merge_files(&self, is_asked: bool) -> Result<(), ReclaimError> {
-        loop {
-            self.delete_unnamed().await?;
-            let effort = effort(self.room(), is_asked);
-            if !self.step(move |(store, _)| store.merge(effort)).await? {
-                return Ok(());
+                Merged::Pack(files) => {
+                    self.pack(move |store, block| store.needs_packing(block.id, &files)).await?;
+                    has_packed = true;
+                }
             }
-            self.space.store().freed = None;
-            self.checkpoints.of_now(&self.applier).await?;
-            tracing::debug!("merged files of values");
         }
     }
 
-    /// Empties shards, until none is worth it. Returns whether there was one.
-    async fn empty_shards(&self, is_asked: bool) -> Result<bool, ReclaimError> {
-        let mut emptied = Vec::new();
-        loop {
-            let effort = effort(self.room(), is_asked);
-            let mut sparse = sparse_shards(self.shards(self.stores.sled().as_deref()), effort);
-            sparse.retain(|shard| !emptied.contains(&shard.number));
-            // After another compaction, other shards may be emptier.
-            let is_outdated = self.applier.published().view().compacted() != self.counted.1;
-            if sparse.is_empty() || is_outdated && !is_asked && !emptied.is_empty() {
-                return Ok(!emptied.is_empty());
-            }
-            let shard = sparse.iter().find(|shard| fits(shard.live_bytes, effort));
-            let number = shard.ok_or(ReclaimError::NoSpace)?.number;
-            self.empty(Part::Shard(number)).await?;
-            self.delete_unnamed().await?;
-            emptied.push(number);
-        }
-    }
-
-    /// Copies the head if it has much garbage, or if it has blocks that belong in shards. Returns whether it did.
+    /// Copies the head if it has much garbage. Returns whether it did.
     async fn renew_head(&mut self, is_asked: bool) -> Result<bool, ReclaimError> {
-        let Sizes { head, head_blocks, .. } = self.sizes().await?;
-        let effort = effort(self.room(), is_asked);
+        let (head, effort) = (self.sizes().await?.head, effort(self.room(), is_asked));
         let (last, freed) = self.last_head;
-        let is_worth_it = is_asked || head.is_worth_it(last, effort.plan, self.counted.1 > freed);
-        // Moving blocks without garbage frees nothing, so it must not take the reserve.
-        let gently = Effort { room_bytes: self.room().growth_bytes(), ..effort };
-        let may_move = head_blocks > 0 && fits(head.alive, gently);
-        if !is_asked && Instant::now() < self.not_before || !is_worth_it && !may_move {
-            return Ok(false);
-        }
-        let close = |(_, sled): Live| sled.map_or(Ok(false), |sled| sled.close(Part::Head));
-        let is_sharded = self.step(close).await?;
-        if !is_worth_it && !is_sharded {
+        let is_worth_it = head.is_worth_it(last, effort.plan, self.counted.1 > freed);
+        if !is_asked && (Instant::now() < self.not_before || !is_worth_it) {
             return Ok(false);
         }
         if !fits(head.alive, effort) {
             return Err(ReclaimError::NoSpace);
         }
         self.not_before = Instant::now() + RECLAIM_RETRY;
-        if is_sharded {
-            self.empty(Part::Head).await?;
-        } else {
-            let is_wanted = move |block: BlockUse| block.is_sparse() || is_asked && block.dead > 0;
-            self.pack(move |(store, _), it| is_wanted(it) && !store.has_in_file(it.id)).await?;
-        }
+        self.pack(|store, block| block.is_sparse() && !store.has_in_file(block.id)).await?;
         self.copy_head().await?;
         self.delete_unnamed().await?;
         (self.last_head, self.not_before) =
@@ -331,20 +277,10 @@ impl Reclaim {
         Ok(true)
     }
 
-    /// Moves all live records out of a part.
-    async fn empty(&self, part: Part) -> Result<(), ReclaimError> {
-        self.step(move |(_, sled)| sled.map_or(Ok(false), |sled| sled.close(part))).await?;
-        self.pack(move |(store, sled), block| {
-            let is_there = sled.as_ref().is_some_and(|sled| sled.part_of(block.id).0 == part);
-            is_there && !store.has_in_file(block.id)
-        })
-        .await
-    }
-
     /// Packs the blocks that `is_wanted` picks into new ones, from the oldest to the newest, and makes a checkpoint.
     async fn pack(
         &self,
-        is_wanted: impl Fn(&Live, BlockUse) -> bool + Copy + Send + 'static,
+        is_wanted: impl Fn(&SplitStore, BlockUse) -> bool + Clone + Send + 'static,
     ) -> Result<(), ReclaimError> {
         self.space.store().freed = None;
         let (mut after, mut waits_since) = (None, None);
@@ -352,8 +288,9 @@ impl Reclaim {
             let generation = self.checkpoints.generation();
             let (began, view, stores) =
                 (Instant::now(), self.applier.published().view(), Arc::clone(&self.stores));
+            let is_wanted = is_wanted.clone();
             let read = self.aside.run(move || {
-                let live = (stores.live(), stores.sled());
+                let live = stores.live();
                 view.sparse_after(after, &|block| is_wanted(&live, block))
             });
             let read = self.applier.beside_slow_read(read).await;
@@ -421,24 +358,24 @@ impl Reclaim {
         Ok(())
     }
 
-    /// Runs a step on the live store, and pauses if it says that there was work.
-    async fn step(
+    /// Runs a step on the live store, and pauses unless its result is the default, which says that there was no work.
+    async fn step<T: Default + PartialEq + Send + 'static>(
         &self,
-        step: impl FnOnce(Live) -> Result<bool, StoreError> + Send + 'static,
-    ) -> Result<bool, ReclaimError> {
+        step: impl FnOnce(Live) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, ReclaimError> {
         let (began, stores) = (Instant::now(), Arc::clone(&self.stores));
         let step = self.aside.run(move || {
             let store = stores.live();
             // The directory of a state that a snapshot has replaced may be gone.
             step((Arc::clone(&store), stores.sled())).or_else(|error| {
-                if Arc::ptr_eq(&store, &stores.live()) { Err(error) } else { Ok(false) }
+                if Arc::ptr_eq(&store, &stores.live()) { Err(error) } else { Ok(T::default()) }
             })
         });
-        let has_worked = step.await.ok_or(ReclaimError::Stopping)?.map_err(refused)?;
-        if has_worked {
+        let result = step.await.ok_or(ReclaimError::Stopping)?.map_err(refused)?;
+        if result != T::default() {
             self.pause(began).await;
         }
-        Ok(has_worked)
+        Ok(result)
     }
 
     /// Pauses after a step that began at this time, unless clients may be waiting for the space.
@@ -466,31 +403,15 @@ impl Reclaim {
         self.space.volume.room()
     }
 
-    /// The shards, whose dead records do not count as alive.
-    fn shards(&self, sled: Option<&ShardedStore>) -> Vec<ShardUse> {
-        let mut shards = sled.map(ShardedStore::shards).unwrap_or_default();
-        for shard in &mut shards {
-            let dead = self.dead_bytes.get(&shard.number).copied().unwrap_or(0);
-            shard.live_bytes = shard.live_bytes.saturating_sub(dead);
-        }
-        shards
-    }
-
     async fn sizes(&self) -> Result<Sizes, ReclaimError> {
-        let (stores, shards) =
-            (Arc::clone(&self.stores), self.shards(self.stores.sled().as_deref()));
-        let stored = self.applier.published().view().stored_bytes();
+        let stores = Arc::clone(&self.stores);
         let measure = move || {
-            let store = stores.live();
-            let (bytes, files) = (store.size_bytes().unwrap_or(0), store.usage());
-            let whole = (bytes.saturating_sub(files.file_bytes), 1);
-            let (taken, head_blocks) =
-                stores.sled().and_then(|it| it.head_size().ok()).unwrap_or(whole);
-            let elsewhere = files.live_bytes + shards.iter().map(|it| it.live_bytes).sum::<u64>();
-            let alive =
-                if head_blocks == 0 { 0 } else { stored.saturating_sub(elsewhere).min(taken) };
-            let head = Head { taken, alive };
-            Sizes { bytes, dead_in_files: files.dead_bytes, shards, head, head_blocks }
+            let (store, sled) = (stores.live(), stores.sled());
+            let (bytes, usage) = (store.size_bytes().unwrap_or(0), store.usage());
+            let taken = sled.and_then(|sled| sled.size_bytes().ok());
+            let taken = taken.unwrap_or(bytes.saturating_sub(usage.file_bytes));
+            let head = Head { taken, alive: usage.inner_bytes };
+            Sizes { bytes, dead_in_files: usage.dead_bytes, head }
         };
         self.readers.run(measure).await.ok_or(ReclaimError::Stopping)
     }

@@ -1,14 +1,14 @@
 //! Replaces damaged blocks while the member serves. Each record comes from the first of these that has it:
 //!
 //! ```text
-//!   the cache  ->  any other member  ->  this member's log  ->  an entry that declares it lost
+//!   the cache, or the intact part of the block  ->  any other member  ->  this member's log  ->  an entry that declares it lost
 //! ```
 //!
 //! ```text
 //!   1 core/mvcc/history   a read fails with Damaged, notes the block, and has changed nothing; its caller waits
 //!   2 core/view/damage    the key index names the block's records: key, length, and the hash if it has one
 //!   3 tasks/repair        asks all members for these records, then searches its own log
-//!   4 apply               replaces the block, like a merge; a shard with damage is emptied
+//!   4 apply               replaces the block, like a merge
 //!     repair/verdict      without a copy: wait; propose DeclareLost; or write SUSPECT and restart, for a whole state
 //! ```
 //!

@@ -13,7 +13,6 @@ use kvd_core::ids::ChangeId;
 use kvd_core::view::Converted;
 use kvd_storage::log::RaftLog;
 use kvd_storage::space::SpaceWatch;
-use kvd_storage::split_store::SplitStore;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -66,17 +65,11 @@ impl Scrub {
         let mut due = Instant::now();
         // The state that a whole pass has converted; a snapshot brings another one.
         let mut converted = None;
-        let mut changes = self.store_changes.subscribe();
         loop {
             tokio::time::sleep(self.poll).await;
             let generation = self.checkpoints.generation();
             self.report_damage();
             self.restore_deleted().await;
-            let is_changed = converted != Some(generation) || changes.has_changed().unwrap_or(true);
-            if is_changed && self.may_convert() {
-                changes.mark_unchanged();
-                self.leave_sled(SplitStore::begin_files).await?;
-            }
             if Instant::now() >= due || (converted != Some(generation) && self.may_convert()) {
                 match self.pass(generation).await {
                     Ok(is_converted) => {
@@ -86,11 +79,6 @@ impl Scrub {
                     Err(error @ ReclaimError::Fatal(_)) => return Err(error),
                     Err(reason) => tracing::debug!(%reason, "the scrub will begin again"),
                 }
-            }
-            // Only now, because values that will be compressed need not be moved first.
-            if is_changed && converted == Some(self.checkpoints.generation()) && self.may_convert()
-            {
-                self.leave_sled(SplitStore::begin_conversion).await?;
             }
         }
     }
@@ -108,7 +96,7 @@ impl Scrub {
         let (stores, changes) = (Arc::clone(&self.stores), self.store_changes.clone());
         let restore = move || {
             let (in_files, in_sled) = (stores.live().note_deleted_files()?, stores.sled());
-            if in_files | in_sled.is_some_and(|sled| sled.note_deleted_files()) {
+            if in_files | in_sled.is_some_and(|sled| sled.note_deleted_file()) {
                 changes.send_replace(());
             }
             stores.restore_deleted()
@@ -119,19 +107,18 @@ impl Scrub {
         }
     }
 
-    /// Takes a step from sled to files of values, if sled has large values.
-    async fn leave_sled(&self, step: fn(&SplitStore)) -> Result<(), ReclaimError> {
-        let (stores, changes) = (Arc::clone(&self.stores), self.store_changes.clone());
-        let begin = move || {
-            let store = stores.live();
-            match store.usage().unconverted {
-                0 => Ok(()),
-                _ => {
-                    stores.require(Format::Fourth).map(|()| changes.send_modify(|()| step(&store)))
-                }
-            }
-        };
-        self.aside.run(begin).await.unwrap_or(Ok(())).map_err(fatal)
+    /// Verifies the second copies: the keys in each file, and sled's mirror.
+    async fn verify_copies(&self) -> Result<(), ReclaimError> {
+        let mut after = Some(0);
+        while let Some(number) = after {
+            let (began, store) = (Instant::now(), self.stores.live());
+            let step = self.aside.run(move || store.verify_keys_after(number)).await;
+            after = step.ok_or(ReclaimError::Stopping)?.map_err(fatal)?;
+            tokio::time::sleep(SCRUB_PAUSE * began.elapsed()).await;
+        }
+        self.store_changes.send_replace(());
+        let Some(sled) = self.stores.sled() else { return Ok(()) };
+        self.aside.run(move || sled.verify_mirror()).await.unwrap_or(Ok(())).map_err(fatal)
     }
 
     /// Until the old blocks are freed, the new ones take more space. A leader shows that the cluster runs this release.
@@ -169,7 +156,7 @@ impl Scrub {
             self.checkpoints.of_now(&self.applier).await?;
             tracing::info!(seconds = began.elapsed().as_secs(), "compressed the stored values");
         }
-        Ok(may_convert)
+        self.verify_copies().await.map(|()| may_convert)
     }
 
     async fn replace(&self, generation: u64, converted: Converted) -> Result<(), ReclaimError> {

@@ -1,7 +1,6 @@
 //! Asks for [the verdict](crate::verdict) at each tick and at each change of the leader, and acts on it.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -15,17 +14,10 @@ use crate::cluster::Cluster;
 use crate::handover::Reason;
 use crate::health::{Condition, Health, Sickness};
 use crate::raft::{Lead, empty_proposal};
-use crate::stores::Stores;
 use crate::verdict::{Judge, Signs};
 
 /// Judges this member again and again.
-pub(super) async fn run(
-    cluster: Cluster,
-    health: Health,
-    mut news: News,
-    mut outgrown: Outgrown,
-    stores: Arc<dyn Stores>,
-) {
+pub(super) async fn run(cluster: Cluster, health: Health, mut news: News, mut outgrown: Outgrown) {
     let Cluster { raft, peers, handovers, budgets, .. } = &cluster;
     let (mut leads, mut probed) = (raft.leadership_changes(), peers.probed());
     let (mut handing_over, mut standing) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
@@ -71,10 +63,6 @@ pub(super) async fn run(
             && let Some(attempt) = outgrown.look(&situation, now)
         {
             giving_up.set(attempt.fuse());
-        }
-        // Without a leader, this member may have been started by mistake among members that cannot read shards.
-        if lead.known().is_some() {
-            stores.allow_shards();
         }
 
         let tick = situation.timing.tick();

@@ -14,8 +14,8 @@ use super::log_folder::ASIDE;
 use super::texts::parse_format;
 use super::{FORMAT, FORMAT_COPY, Identity, LOCK, MEMBER, MarkerFiles, WAL, number_of};
 use crate::fs::RealDisk;
-use crate::sled_store::{self, OpenError, ShardedStore, SledStore, StoreOptions};
-use crate::split_store::{FOLDER, SUSPECT, SplitStore};
+use crate::sled_store::{self, MirroredStore, OpenError, StoreOptions};
+use crate::split_store::{FOLDER, SHARDS, SplitStore};
 
 /// A data directory, or a folder with only a log.
 #[derive(Debug)]
@@ -67,30 +67,19 @@ impl Stopped {
 /// No checkpoint may be made of it.
 pub fn open_copy(state: &Path, copy: &Path) -> Result<State, OpenError> {
     let at = |error| OpenError::Io { dir: copy.to_owned(), error };
-    copy_sled(state, copy).map_err(at)?;
-    sled_store::forget_attempts(copy).map_err(at)?;
-    let options = StoreOptions::alone(Arc::new(RealDisk::new(copy))).map_err(at)?;
-    SledStore::open_and_read(copy, options, |head| {
-        let sled = ShardedStore::open(head, Arc::new(|| Ok(false)))?;
-        let store = SplitStore::open(Arc::new(sled), Arc::new(RealDisk::new(copy)))?;
+    sled_store::copy_files(state, copy)
+        .map_err(|error| OpenError::Io { dir: state.to_owned(), error })?;
+    for name in [FOLDER, SHARDS] {
+        // Opening only reads these files.
+        let original = std::path::absolute(state.join(name)).map_err(at)?;
+        std::os::unix::fs::symlink(original, copy.join(name)).map_err(at)?;
+    }
+    let disk = Arc::new(RealDisk::new(copy));
+    let options = StoreOptions::alone(disk.clone()).map_err(at)?;
+    MirroredStore::open_and_read(copy, options.clone(), |sled| {
+        let store = SplitStore::open(Arc::new(sled), disk, options)?;
         State::open(Arc::new(store), Options::DEFAULT).map_err(StoreError::from)
     })
-}
-
-fn copy_sled(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for name in names_in(from)?.iter().filter(|name| *name != SUSPECT) {
-        let (from, to) = (from.join(name), to.join(name));
-        if name == FOLDER {
-            // Opening only reads these files.
-            std::os::unix::fs::symlink(std::path::absolute(from)?, to)?;
-        } else if from.is_dir() {
-            copy_sled(&from, &to)?;
-        } else {
-            io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
-        }
-    }
-    Ok(())
 }
 
 fn names_in(folder: &Path) -> io::Result<Vec<String>> {

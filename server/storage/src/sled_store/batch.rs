@@ -1,20 +1,10 @@
-//! Writes items into the tree in an order in which sled writes each item about once instead of four times.
-//!
-//! sled writes a whole leaf when it splits it, at seventeen items, and again with every tenth change. So the keys are
-//! inserted first: leaves are split while they are nearly empty, and then hold fewer than ten items, whose values
-//! follow one by one. For 300 MB of blocks, sled wrote 4.0 times as much before, and 1.2 times as much with this order.
+//! Writes items into the tree in batches, each after its room has been allocated.
 
 use kvd_core::checkpoint::StoreError;
 use sled::IVec;
 
 use super::throttle::Throttle;
-use super::{SledStore, commit, failed, items, verify};
-
-/// Values up to this length are inserted with their keys, because a separate step would gain nothing.
-const SMALL_BYTES: usize = 128;
-
-/// Number of bytes written between two notifications of the cache: about one page of sled.
-const PAGE_BYTES: usize = 32 * 1024;
+use super::{SledStore, commit, failed, items};
 
 /// Items that were not passed to sled yet.
 pub(super) struct Batch {
@@ -60,22 +50,12 @@ impl Batch {
             return Ok(());
         }
         commit::assert_room(store, self.bytes)?;
-        let is_small = |value: &IVec| value.len() <= SMALL_BYTES;
         // There may be tens of thousands of rows and marks.
         let mut throttle = Throttle::new(store);
-        for (key, value) in &self.items {
-            let first = if is_small(value) { value.clone() } else { IVec::default() };
-            store.tree.insert(key, first).map_err(failed)?;
+        for (key, value) in self.items.drain(..) {
+            store.tree.insert(&key, &value).map_err(failed)?;
+            store.count_accesses(&key, value.len())?;
             throttle.step();
-        }
-        let mut written = 0;
-        for (key, value) in self.items.drain(..).filter(|(_, value)| !is_small(value)) {
-            written += value.len();
-            store.tree.insert(&key, value).map_err(failed)?;
-            if written >= PAGE_BYTES {
-                verify::tell_cache(&store.tree, &key)?;
-                written = 0;
-            }
         }
         self.bytes = 0;
         store.pace.flush(&store.tree)

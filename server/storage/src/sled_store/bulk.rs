@@ -57,9 +57,7 @@ impl Bulk {
         let covered = Covered { meta, digest: self.digest };
         self.batch.flush(&self.store)?;
         commit::sync(&self.store)?;
-        let blocks = verify::prove_blocks(&self.store.tree, covered.meta.sequence)?;
-        let (above, _) = verify::prove(&self.store.tree, &covered, blocks)?;
-        if above.is_some() {
+        if verify::prove(&self.store, &covered)? {
             return Err(StoreError::Corrupt("the snapshot is ahead of its meta".to_owned()));
         }
         commit::seal(&self.store, covered)?;

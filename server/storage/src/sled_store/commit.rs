@@ -17,7 +17,7 @@ use super::throttle::Throttle;
 use super::{SledStore, failed, garbage, items, refused, verify};
 
 /// sled rewrites leaves when it splits them, and with every tenth change.
-const WRITE_FACTOR: u64 = 3;
+const WRITE_FACTOR: u64 = 5;
 
 /// The most bytes of pages that sled may move during one batch, to empty segments that are half dead.
 const MOVED_BYTES_MAX: u64 = 16 << 20;
@@ -76,7 +76,7 @@ fn records_locked(store: &SledStore, checkpoint: &Checkpoint) -> Result<Plan, St
     if store.unfinished.load(Ordering::Acquire) {
         // Records that an earlier attempt wrote under the same sequence must not become part of this checkpoint.
         assert_room(store, store.plan().flush_bytes())?;
-        verify::drop_above(&store.tree, store.sequence(), Vec::new())?;
+        verify::drop_above(store)?;
         sync(store)?;
         store.unfinished.store(false, Ordering::Release);
     }

@@ -63,7 +63,8 @@ impl DeadRanges {
     }
 
     /// Whether this name lies inside a range of dead blocks.
-    pub(super) fn surround(&self, id: BlockId) -> bool {
+    #[cfg(test)]
+    fn surround(&self, id: BlockId) -> bool {
         self.end_after(id) != id
     }
 

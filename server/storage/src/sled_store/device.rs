@@ -8,28 +8,26 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::num::NonZeroU64;
-use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::panic::resume_unwind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
 use std::time::Instant;
 
 use crc32c::crc32c;
 use kvd_core::checkpoint::StoreError;
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::flips::{self, SEGMENT_BYTES};
 use super::pace::Pace;
 use super::{failed, refused};
+use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk};
 
-const COMMITTED: &str = "COMMITTED";
+pub(super) const COMMITTED: &str = "COMMITTED";
 const NEXT_COMMITTED: &str = "COMMITTED.tmp";
 
 /// sled's file of segments.
-const DATA: &str = "db";
+pub(super) const DATA: &str = "db";
 
 /// Bytes of a file that are freed at once. A sync of the log may have to wait for it; twice as many bytes took ten
 /// milliseconds when measured.
@@ -40,8 +38,7 @@ pub(crate) struct Device {
     dir: PathBuf,
     folder: File,
     data: File,
-    /// Number of bytes, from the beginning of the data, that were already dropped from the system's cache.
-    uncached: AtomicU64,
+    last_bytes: AtomicU64,
     /// The offset up to which room is allocated for the data.
     reserved: AtomicU64,
 }
@@ -53,15 +50,23 @@ impl Device {
         Ok(Self {
             dir: dir.to_owned(),
             folder: File::open(dir)?,
+            last_bytes: AtomicU64::new(data.metadata()?.len()),
             data,
-            uncached: AtomicU64::new(0),
             reserved: AtomicU64::new(0),
         })
     }
 
     /// Bytes of the data.
     pub(crate) fn bytes(&self) -> io::Result<u64> {
-        Ok(self.data.metadata()?.len())
+        self.data
+            .metadata()
+            .map(|it| it.len())
+            .inspect(|it| self.last_bytes.store(*it, Ordering::Relaxed))
+    }
+
+    /// The same as of the last batch.
+    pub(super) fn last_bytes(&self) -> u64 {
+        self.last_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether another program has deleted the data, which stays readable only as long as it is open.
@@ -89,40 +94,26 @@ impl Device {
         Ok(())
     }
 
-    /// Gives up the room behind the data. sled must write nothing meanwhile.
-    pub(crate) fn unreserve(&self) -> io::Result<()> {
-        self.reserved.store(0, Ordering::Relaxed);
-        self.data.set_len(self.bytes()?)
-    }
-
-    /// Puts the data in the place of another store's with the same checkpoint, in one step. Open files stay as they are.
-    pub(crate) fn replace(&mut self, old: &Self) -> io::Result<()> {
+    /// Moves the data, which has this checkpoint, into another store's directory, in one step. Open files stay as they are.
+    pub(super) fn move_to(&mut self, dir: &Path, sequence: u64) -> io::Result<()> {
+        let from = std::mem::replace(&mut self.dir, dir.to_owned());
+        self.folder = File::open(dir)?;
         // sled's snapshots of its page table are only a shortcut, but they must belong to the data.
-        for entry in fs::read_dir(&old.dir)? {
+        for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with("snap.") {
                 fs::remove_file(entry.path())?;
             }
         }
-        old.folder.sync_all()?;
-        fs::rename(self.dir.join(DATA), old.dir.join(DATA))?;
-        (self.dir, self.folder) = (old.dir.clone(), old.folder.try_clone()?);
+        self.witness(sequence)?;
+        self.folder.sync_all()?;
+        fs::rename(from.join(DATA), dir.join(DATA))?;
         self.folder.sync_all()
     }
 
     /// The file of the data, for [`let_go`].
     pub(crate) fn data(&self) -> io::Result<File> {
         self.data.try_clone()
-    }
-
-    /// Drops newly appended data from the system's cache. Data that is read later is cached again and stays.
-    pub(crate) fn uncache(&self) -> io::Result<()> {
-        let end = self.data.metadata()?.len();
-        let begin = self.uncached.swap(end, Ordering::Relaxed);
-        match NonZeroU64::new(end.saturating_sub(begin)) {
-            Some(appended) => Ok(fadvise(&self.data, begin, Some(appended), Advice::DontNeed)?),
-            None => Ok(()),
-        }
     }
 
     /// Makes everything that sled has written durable, including data in the device's cache.
@@ -133,15 +124,18 @@ impl Device {
 
     /// Whether sled has written values into separate files, which it never syncs.
     pub(crate) fn has_blobs(&self) -> io::Result<bool> {
-        match fs::read_dir(self.dir.join("blobs")) {
-            Ok(mut entries) => Ok(entries.next().is_some()),
+        match RealDisk::new(&self.dir).list(Path::new("blobs")) {
+            Ok(names) => Ok(names.iter().any(|name| name.parse::<i64>().is_ok())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// Durably records that a checkpoint is committed.
+    /// Durably records that a checkpoint is committed, unless the witness says so already.
     pub(crate) fn witness(&self, sequence: u64) -> io::Result<()> {
+        if witnessed(&self.dir)?.unwrap_or(0) == sequence {
+            return Ok(());
+        }
         self.prepare_witness(sequence)?.sync_all()?;
         self.confirm_witness()
     }
@@ -163,11 +157,7 @@ impl Device {
 /// The last sequence recorded as committed; `None` if there is none. A damaged witness counts as none, and is written
 /// again: it only guards against further damage.
 pub(crate) fn witnessed(dir: &Path) -> io::Result<Option<u64>> {
-    let text = match fs::read(dir.join(COMMITTED)) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    let text = read(dir, COMMITTED)?.unwrap_or_default();
     Ok(std::str::from_utf8(&text).ok().and_then(|text| {
         let sequence = text.strip_prefix("kvd checkpoint ")?.split(' ').next()?.parse().ok()?;
         (witness_text(sequence) == text).then_some(sequence)
@@ -184,57 +174,73 @@ fn witness_text(sequence: u64) -> String {
     format!("{body} {:08x}\n", crc32c(body.as_bytes()))
 }
 
-/// Reads every file of a store before it is opened. sled treats unreadable data as the end of its log, and overwrites
-/// what follows. So the device must first prove that it can return everything. The data is cached afterwards.
-///
-/// It also corrects flipped bits in the data, and deletes damaged files that sled can do without.
-pub(crate) fn read_through(dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name == DATA {
-            correct_data(&path)?;
-        } else if path.is_file() && is_damaged_shortcut(&name, &fs::read(&path)?) {
-            fs::remove_file(&path)?;
+/// Reads a small file of a store; `None` if it does not exist.
+fn read(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
+    let Some(file) = existing(dir, name, OpenMode::Read)? else { return Ok(None) };
+    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
+    file.read_at(&mut bytes, 0).map(|_| Some(bytes))
+}
+
+fn existing(dir: &Path, name: &str, mode: OpenMode) -> io::Result<Option<Arc<dyn DiskFile>>> {
+    match RealDisk::new(dir).open(Path::new(name), mode) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+/// Reads a file segment by segment, if it exists.
+fn each_segment(
+    dir: &Path,
+    name: &str,
+    mode: OpenMode,
+    mut each: impl FnMut(&dyn DiskFile, &mut [u8], u64) -> io::Result<()>,
+) -> io::Result<()> {
+    let Some(file) = existing(dir, name, mode)? else { return Ok(()) };
+    let mut segment = vec![0; SEGMENT_BYTES];
+    (0..file.len()?).step_by(SEGMENT_BYTES).try_for_each(|begin| {
+        let length = file.read_at(&mut segment, begin)?;
+        each(&*file, &mut segment[..length], begin)
+    })
+}
+
+/// Copies a file into another directory, if it exists. Bad sectors become wrong bytes.
+pub(super) fn copy(from: &Path, to: &Path, name: &str) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    let mut copy = File::create(to.join(name))?;
+    each_segment(from, name, OpenMode::Read, |_, segment, _| copy.write_all(segment))
+}
+
+/// Whether a sector of the data cannot be read, although the device works.
+pub(super) fn has_bad_sector(dir: &Path) -> io::Result<bool> {
+    let mut is_bad = false;
+    each_segment(dir, DATA, OpenMode::Read, |file, segment, begin| {
+        is_bad |= file.read_strictly(segment, begin).is_err();
+        Ok(())
+    })?;
+    Ok(is_bad)
+}
+
+/// Corrects flipped bits in the data. Deletes sled's configuration and the snapshots of its page table if their checksums
+/// are wrong, because it derives them again.
+pub(super) fn correct(dir: &Path) -> io::Result<()> {
+    for name in RealDisk::new(dir).list(Path::new(""))? {
+        let trailer = match name.as_str() {
+            "conf" => 4,
+            _ if name.starts_with("snap.") && !name.ends_with(".generating") => 12,
+            _ => continue,
+        };
+        let bytes = read(dir, &name)?.unwrap_or_default();
+        let body = bytes.len().checked_sub(trailer).map(|length| &bytes[..length]);
+        if body.is_none_or(|body| !bytes.ends_with(&crc32fast::hash(body).to_le_bytes())) {
+            fs::remove_file(dir.join(name))?;
         }
     }
-    Ok(())
-}
-
-/// Whether this is sled's configuration or a snapshot of its page table, with a wrong checksum. It derives both again.
-fn is_damaged_shortcut(name: &str, bytes: &[u8]) -> bool {
-    let trailer = match name {
-        "conf" => 4,
-        _ if name.starts_with("snap.") && !name.ends_with(".generating") => 12,
-        _ => return false,
-    };
-    let body = bytes.len().checked_sub(trailer).map(|length| &bytes[..length]);
-    body.is_none_or(|body| !bytes.ends_with(&crc32fast::hash(body).to_le_bytes()))
-}
-
-fn correct_data(path: &Path) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(path)?;
-    let length = file.metadata()?.len();
-    let correct = |segments: Range<u64>| {
-        let mut segment = vec![0; SEGMENT_BYTES];
-        for begin in segments.map(|number| number * SEGMENT_BYTES as u64) {
-            let left = usize::try_from(length - begin).unwrap_or(usize::MAX);
-            segment.truncate(left);
-            file.read_exact_at(&mut segment, begin)?;
-            for at in flips::correct(&mut segment) {
-                let offset = begin + at as u64;
-                file.write_all_at(&segment[at..=at], offset)?;
-                tracing::warn!(file = %path.display(), offset, "corrected a flipped bit");
-            }
-        }
-        Ok(())
-    };
-    // If the data is not cached, two threads take little more than half the time.
-    let segments = length.div_ceil(SEGMENT_BYTES as u64);
-    thread::scope(|scope| {
-        let first = thread::Builder::new().spawn_scoped(scope, || correct(0..segments / 2))?;
-        correct(segments / 2..segments)?;
-        first.join().unwrap_or_else(|panic| resume_unwind(panic))
+    each_segment(dir, DATA, OpenMode::Write, |file, segment, begin| {
+        flips::correct(segment).into_iter().try_for_each(|at| {
+            let offset = begin + at as u64;
+            tracing::warn!(file = %dir.join(DATA).display(), offset, "corrected a flipped bit");
+            file.write_all_at(&segment[at..=at], offset)
+        })
     })
 }
 
@@ -264,55 +270,4 @@ pub(super) fn remove(folder: &Path, pace: &Pace) -> io::Result<()> {
         }
     }
     fs::remove_dir_all(folder)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::IoSliceMut;
-
-    use rustix::io::{Errno, ReadWriteFlags, preadv2};
-
-    use super::*;
-
-    /// Whether the system has this byte cached; an error if the file system cannot tell.
-    fn is_cached(file: &File, offset: u64) -> Result<bool, Errno> {
-        let mut byte = [0];
-        match preadv2(file, &mut [IoSliceMut::new(&mut byte)], offset, ReadWriteFlags::NOWAIT) {
-            Err(Errno::AGAIN) => Ok(false),
-            read => Ok(read? == 1),
-        }
-    }
-
-    #[test]
-    fn what_was_appended_leaves_the_cache_once() {
-        // The system may ignore the advice for a busy page, and the probe itself starts a read that may end in time.
-        kvd_kit::wait::until("only appended data leaves the cache", || Ok(leaves_once())).unwrap();
-    }
-
-    fn leaves_once() -> bool {
-        // Not the default folder for temporary files: it may be in memory, where everything counts as cached.
-        let folder = tempfile::tempdir_in("/var/tmp").unwrap();
-        let path = folder.path().join("db");
-        let append = |bytes: usize| {
-            let mut file = File::options().create(true).append(true).open(&path).unwrap();
-            file.write_all(&vec![7; bytes]).unwrap();
-            file.sync_all().unwrap();
-        };
-        append(1 << 20);
-        let device = Device::new(folder.path()).unwrap();
-        if is_cached(&device.data, 0) == Err(Errno::OPNOTSUPP) {
-            eprintln!("skipped: the file system under /var/tmp cannot tell what is cached");
-            return true;
-        }
-        let is_cached = |offset| is_cached(&device.data, offset).unwrap();
-        let was_cached = is_cached(0);
-        device.uncache().unwrap();
-        let has_left = was_cached && !is_cached(0);
-
-        // Reading caches the data again, and it stays cached.
-        assert_eq!(fs::read(&path).unwrap().len(), 1 << 20);
-        append(1 << 20);
-        device.uncache().unwrap();
-        has_left && is_cached(0) && !is_cached(3 << 19)
-    }
 }

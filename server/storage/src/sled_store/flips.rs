@@ -1,7 +1,7 @@
-//! Corrects flipped bits in a segment of sled 0.34.7, by sled's own checksums. Does no I/O.
+//! Reads a segment of sled 0.34.7, and corrects flipped bits in it by sled's own checksums. Does no I/O.
 //!
-//! When sled opens, it takes the first damaged message for the end of its log, and erases everything after it. The keys
-//! of small values are stored nowhere else, so a single member could not go on without them.
+//! When sled opens, it takes the first damaged message for the end of its log, and erases everything after it. Earlier
+//! releases kept no second copy of their databases.
 //!
 //! ```text
 //!   segment   crc32 4 | position in the log 8 | stable position 8 | messages
@@ -10,15 +10,34 @@
 //!
 //! A CRC-32 of up to 512 KiB tells which bit has flipped, if only one has. kvd's own checksums verify the result.
 
+use std::ops::Range;
+
 /// Length of a segment.
 pub(super) const SEGMENT_BYTES: usize = 512 << 10;
 
-const SEGMENT_HEAD_BYTES: usize = 20;
+pub(super) const SEGMENT_HEAD_BYTES: usize = 20;
 const MESSAGE_HEAD_BYTES_MAX: usize = 32;
 
 /// A write that a power cut has torn passes for one flipped bit with a chance of its bits in 2^32. So a longer message is
 /// corrected only if a whole one follows it.
 const LAST_MESSAGE_BYTES_MAX: usize = 8 << 10;
+
+/// The position of a segment among all that sled has written; `None` if it has no valid head.
+pub(super) fn number_of(segment: &[u8]) -> Option<u64> {
+    let position = u64::from_le_bytes(*segment.get(4..)?.first_chunk()?) ^ u64::MAX >> 1;
+    (syndrome_of_head(segment)? == 0).then_some(position / SEGMENT_BYTES as u64)
+}
+
+/// The kind, the page and the body of each message, up to one that is damaged or of the segment's former life.
+pub(super) fn messages(segment: &[u8]) -> impl Iterator<Item = (u8, u64, Range<usize>)> {
+    let (number, mut end) = (number_of(segment), SEGMENT_HEAD_BYTES);
+    std::iter::from_fn(move || {
+        let (at, message) = (end, Message::read(segment.get(end..)?)?);
+        end += message.bytes;
+        let is_valid = message.syndrome == 0 && Some(message.segment) == number;
+        is_valid.then(|| (segment[at + 4], message.page, at + message.head_bytes..end))
+    })
+}
 
 /// Corrects a segment, and returns the offsets of the changed bytes.
 pub(super) fn correct(segment: &mut [u8]) -> Vec<usize> {
@@ -58,7 +77,7 @@ fn correct_message(bytes: &mut [u8]) -> Option<usize> {
 /// Flips the one bit in a range after which the bytes are right, and returns the offset of its byte.
 fn flip_until(
     bytes: &mut [u8],
-    range: std::ops::Range<usize>,
+    range: Range<usize>,
     is_right: impl Fn(&[u8]) -> bool,
 ) -> Option<usize> {
     let bit = (8 * range.start..8 * range.end.min(bytes.len())).find(|bit| {
@@ -76,6 +95,8 @@ fn syndrome_of_head(segment: &[u8]) -> Option<u32> {
 }
 
 struct Message {
+    segment: u64,
+    page: u64,
     head_bytes: usize,
     bytes: usize,
     /// Its checksum XOR the right one.
@@ -88,13 +109,13 @@ impl Message {
         // Kind zero marks what is not a message.
         let mut rest = rest.split_first().filter(|(kind, _)| **kind != 0)?.1;
         let length = usize::try_from(varint(&mut rest)?).ok()?;
-        varint(&mut rest).and_then(|_| varint(&mut rest))?;
+        let (segment, page) = (varint(&mut rest)?, varint(&mut rest)?);
         let head_bytes = bytes.len() - rest.len();
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(rest.get(..length)?);
         hasher.update(&bytes[4..head_bytes]);
         let syndrome = !u32::from_le_bytes(*crc) ^ hasher.finalize();
-        Some(Self { head_bytes, bytes: head_bytes + length, syndrome })
+        Some(Self { segment, page, head_bytes, bytes: head_bytes + length, syndrome })
     }
 
     /// The length of the first message, if it is intact.
@@ -115,7 +136,7 @@ impl Message {
 }
 
 /// Reads a number as SQLite 4 encodes it, but with the long forms in little endian.
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let first = *bytes.split_off_first()?;
     let mut take = |count: usize| bytes.split_off(..count);
     let big_endian = |number: u64, byte: &u8| number << 8 | u64::from(*byte);

@@ -14,7 +14,7 @@
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
@@ -26,7 +26,7 @@ use parking_lot::{Mutex, RwLock};
 use super::device::{self, Device};
 use super::pace::Pace;
 use super::{SledStore, StoreOptions, failed, verify};
-use crate::fs::is_full;
+use crate::fs::{is_full, is_unreadable};
 
 const MARKER: &str = "OPENING";
 
@@ -112,22 +112,15 @@ pub(crate) fn forget_attempts(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Opens the store, passes it to `opened` before its content is verified, and returns the result.
+/// Counts an attempt to open a directory and to read its state.
 pub(super) fn attempt<T>(
     dir: &Path,
-    options: StoreOptions,
-    opened: impl FnOnce(SledStore) -> Result<T, OpenError>,
+    open: impl FnOnce() -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
-    kvd_syncshim::link();
     let at = |error| io_error(dir, error);
     fs::create_dir_all(dir).map_err(at)?;
-    // sled writes a snapshot of its page table, and fills its last segment.
-    if !(options.room)((options.plan)().spare_bytes()) {
-        return Err(OpenError::NoSpace);
-    }
-    device::read_through(dir).map_err(at)?;
     begin_attempt(dir)?;
-    let opened = guarded(dir, || opened(open_marked(dir, options)?));
+    let opened = guarded(open);
     // Other errors say nothing about the content.
     if !matches!(opened, Err(OpenError::Broken { .. })) {
         forget_attempts(dir).map_err(at)?;
@@ -136,44 +129,45 @@ pub(super) fn attempt<T>(
 }
 
 /// Runs `open` while [`is_opening`] is true, and turns a panic into an error.
-fn guarded<T>(dir: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> Result<T, OpenError> {
-    OPENING.set(true);
+fn guarded<T>(open: impl FnOnce() -> Result<T, OpenError>) -> Result<T, OpenError> {
+    let before = OPENING.replace(true);
     let result = catch_unwind(AssertUnwindSafe(open));
-    OPENING.set(false);
+    OPENING.set(before);
     result.unwrap_or_else(|panic| {
-        let panic = match panic.downcast::<io::Error>() {
-            Ok(error) => return Err(io_error(dir, *error)),
-            Err(panic) => panic,
-        };
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
         Err(broken(format!("sled panicked: {text}")))
     })
 }
 
-/// Runs two functions in parallel, the first one on its own thread. A panic there is passed on, and so is an
-/// [`io::Error`] if the system cannot create a thread, which says nothing about the content.
-pub(super) fn beside<A: Send, B>(
-    there: impl FnOnce() -> A + Send,
-    here: impl FnOnce() -> B,
-) -> (A, B) {
-    let is_opening = is_opening();
-    let there = move || {
-        OPENING.set(is_opening);
-        there()
-    };
-    thread::scope(|scope| {
-        let there = thread::Builder::new()
-            .name("store-reader".to_owned())
-            .spawn_scoped(scope, there)
-            .unwrap_or_else(|error| resume_unwind(Box::new(error)));
-        let here = here();
-        (there.join().unwrap_or_else(|panic| resume_unwind(panic)), here)
-    })
+/// Lets sled recover a database, and verifies it. It must have at least the witnessed checkpoint.
+pub(super) fn open(
+    dir: &Path,
+    options: StoreOptions,
+    witnessed: Option<u64>,
+) -> Result<SledStore, OpenError> {
+    kvd_syncshim::link();
+    let at = |error| io_error(dir, error);
+    fs::create_dir_all(dir).map_err(at)?;
+    // sled writes a snapshot of its page table, and fills its last segment.
+    if !(options.room)((options.plan)().spare_bytes()) {
+        return Err(OpenError::NoSpace);
+    }
+    // sled would take it for the end of its log.
+    if device::has_bad_sector(dir).map_err(at)? {
+        return Err(broken("a sector of sled's file cannot be read"));
+    }
+    device::correct(dir).map_err(at)?;
+    let store = guarded(|| {
+        let store = open_unverified(dir, options)?;
+        verify::recover(&store, witnessed).map(|()| store).map_err(|error| refused(dir, error))
+    })?;
+    // Data written by a killed process may exist only in the page cache, and so may the data that recovery wrote.
+    store.device.sync().and_then(|()| store.device.witness(store.sequence())).map_err(at)?;
+    Ok(store)
 }
 
-fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError> {
-    let witnessed = device::witnessed(dir).map_err(|error| io_error(dir, error))?;
+fn open_unverified(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError> {
     let tree = open_sled(dir, options.cache_bytes)?;
     if tree.tree_names().len() != 1 {
         return Err(broken("a second tree is there"));
@@ -181,8 +175,6 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
     if !are_syncs_real(&tree).map_err(|error| refused(dir, failed(error)))? {
         return Err(OpenError::NotDurable);
     }
-    let (covered, dead_ranges, proof) =
-        verify::begin(&tree, witnessed).map_err(|error| refused(dir, error))?;
     let device = Device::new(dir).map_err(|error| io_error(dir, error))?;
     if device.has_blobs().map_err(|error| io_error(dir, error))? {
         return Err(broken("blob files are there, which are never synced"));
@@ -192,9 +184,8 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
         tree,
         device,
         pace: Pace::new(options),
-        covered: RwLock::new(covered),
-        dead_ranges: RwLock::new(dead_ranges),
-        proof: Mutex::new(Some(proof)),
+        covered: RwLock::default(),
+        dead_ranges: RwLock::default(),
         writer: Mutex::new(()),
         visits: RwLock::new(()),
         reads: RwLock::new(()),
@@ -207,20 +198,7 @@ fn open_marked(dir: &Path, options: StoreOptions) -> Result<SledStore, OpenError
     })
 }
 
-/// Verifies what was not verified yet, makes the present data durable, and writes the witness.
-pub(super) fn prove(store: &SledStore) -> Result<(), OpenError> {
-    let at = |error| io_error(&store.dir, error);
-    verify::complete(store).map_err(|error| refused(&store.dir, error))?;
-    // Data written by a killed process may exist only in the page cache, and so may the data that recovery wrote.
-    store.device.sync().map_err(at)?;
-    let sequence = store.sequence();
-    if sequence != 0 && device::witnessed(&store.dir).map_err(at)? != Some(sequence) {
-        store.device.witness(sequence).map_err(at)?;
-    }
-    Ok(())
-}
-
-pub(super) fn open_sled(dir: &Path, cache_bytes: u64) -> Result<sled::Db, OpenError> {
+fn open_sled(dir: &Path, cache_bytes: u64) -> Result<sled::Db, OpenError> {
     let config = sled::Config::new().path(dir).cache_capacity(cache_bytes).flush_every_ms(None);
     for _ in 0..LOCK_TRIES {
         match config.open() {
@@ -264,7 +242,7 @@ fn attempts(dir: &Path) -> io::Result<u32> {
         // An unreadable counter means that an attempt ended while writing it.
         Ok(text) => Ok(text.trim().parse().unwrap_or(1)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(1),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData || is_unreadable(&error) => Ok(1),
         Err(error) => Err(error),
     }
 }
@@ -282,7 +260,7 @@ pub(super) fn refused(dir: &Path, error: StoreError) -> OpenError {
     }
 }
 
-fn io_error(dir: &Path, error: io::Error) -> OpenError {
+pub(super) fn io_error(dir: &Path, error: io::Error) -> OpenError {
     if is_full(&error) { OpenError::NoSpace } else { OpenError::Io { dir: dir.to_owned(), error } }
 }
 

@@ -1,4 +1,4 @@
-//! How the databases of one store share the device with the log: pauses, and room.
+//! How the parts of one store share the device with the log: pauses, and room.
 
 use std::io;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd_core::checkpoint::StoreError;
+use kvd_core::codec::Format;
 
 use super::failed;
 use crate::fs::Disk;
@@ -23,7 +24,9 @@ pub struct StoreOptions {
     pub room: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     /// The sizes of files.
     pub plan: Arc<dyn Fn() -> Plan + Send + Sync>,
-    /// Bytes of the cache of sled's first database; at least 256. It may be small, because the reading side caches blocks.
+    /// Raises the data directory to a format if it may have that. Returns the format that it has then.
+    pub raise: Arc<dyn Fn(Format) -> Result<Format, StoreError> + Send + Sync>,
+    /// Bytes of sled's cache; at least 256. It may be small, because the reading side caches blocks.
     pub cache_bytes: u64,
 }
 
@@ -36,8 +39,20 @@ impl StoreOptions {
             rest: Arc::new(|_length| {}),
             room: Arc::new(move |bytes| disk.free_bytes().is_ok_and(|free| free >= bytes)),
             plan: Arc::new(move || plan),
+            raise: Arc::new(|_format| Ok(Format::NEWEST)),
             cache_bytes: 16 << 20,
         })
+    }
+
+    /// Options that never pause and never run out of space.
+    #[cfg(feature = "testing")]
+    #[must_use]
+    pub fn for_tests(plan: Plan) -> Self {
+        let alone = Self::alone(Arc::new(crate::fs::SimDisk::new()));
+        Self {
+            plan: Arc::new(move || plan),
+            ..alone.expect("a new simulated device does not fail")
+        }
     }
 }
 

@@ -21,16 +21,14 @@ use super::batch::Batch;
 use super::dead_ranges::DeadRanges;
 use super::keys::{self, Name};
 use super::meta::digest;
-use super::{SledStore, commit, failed, items, verify};
+use super::verify::{Item, read};
+use super::{SledStore, commit, failed, items};
 
 /// Number of bytes written in one step; small, so that one flush does not delay the log's syncs for long.
 const STEP_BYTES: u64 = 256 * 1024;
 
 /// Number of bytes read in one step.
 const READ_BYTES: usize = 4 * 1024 * 1024;
-
-/// Number of items read between two notifications of the cache: about one page of sled.
-const PAGE_ITEMS: usize = 16;
 
 /// Number of changed records copied in one step.
 const STEP_RECORDS: usize = 256;
@@ -154,6 +152,11 @@ impl Rewrite {
         })
     }
 
+    /// The store that it copies.
+    pub(super) fn source(&self) -> Arc<SledStore> {
+        Arc::clone(&self.from.0)
+    }
+
     /// Continues for some milliseconds.
     pub fn step(&mut self) -> Result<Copied, StoreError> {
         match self.stage {
@@ -203,7 +206,7 @@ impl Rewrite {
 
     /// Copies the next items of one kind. Returns whether there are no more.
     fn copy(&mut self, kind: u8) -> Result<bool, StoreError> {
-        let (mut read, mut count) = (0, 0);
+        let mut read = 0;
         let mut batch = Batch::new(STEP_BYTES);
         let mut items = items_after(&self.from.0, kind, self.after.as_ref());
         while !batch.is_full() && read < READ_BYTES {
@@ -211,13 +214,12 @@ impl Rewrite {
                 batch.flush(&self.to)?;
                 return Ok(true);
             };
-            let (key, value) = item.map_err(failed)?;
+            let (key, value) = item?;
             let (name, chunk) = parse(&key)?;
             read += key.len() + value.len();
             if let Name::Block(id) = &name
                 && self.dead_ranges.hold(*id)
             {
-                verify::tell_cache(&self.from.0.tree, &key)?;
                 // Skips long ranges of garbage, which make up most of a store that is worth rewriting.
                 self.after = Some(keys::block(self.dead_ranges.end_after(*id)).into());
                 items = items_after(&self.from.0, kind, self.after.as_ref());
@@ -236,10 +238,6 @@ impl Rewrite {
                 self.written.add(bytes, chunk);
                 batch.item(key.clone(), value.clone());
             }
-            count += 1;
-            if count % PAGE_ITEMS == 0 {
-                verify::tell_cache(&self.from.0.tree, &key)?;
-            }
             self.after = Some(key);
         }
         batch.flush(&self.to)?;
@@ -248,17 +246,13 @@ impl Rewrite {
 
     /// Verifies the next items of the new store. Returns whether there are no more.
     fn read_back(&mut self, kind: u8) -> Result<bool, StoreError> {
-        let (mut read, mut count) = (0, 0);
+        let mut read = 0;
         for item in items_after(&self.to, kind, self.after.as_ref()) {
-            let (key, value) = item.map_err(failed)?;
+            let (key, value) = item?;
             let (_, chunk) = parse(&key)?;
             items::check(&key, &value).map_err(StoreError::Corrupt)?;
             self.read_back.add(&key[..key.len() - 4], chunk);
             read += key.len() + value.len();
-            count += 1;
-            if count % PAGE_ITEMS == 0 {
-                verify::tell_cache(&self.to.tree, &key)?;
-            }
             self.after = Some(key);
             if read >= READ_BYTES {
                 return Ok(false);
@@ -310,10 +304,14 @@ fn parse(key: &[u8]) -> Result<(Name, u32), StoreError> {
 }
 
 /// The items of one kind after a key, in order.
-fn items_after(store: &SledStore, kind: u8, after: Option<&sled::IVec>) -> sled::Iter {
+fn items_after<'a>(
+    store: &'a SledStore,
+    kind: u8,
+    after: Option<&sled::IVec>,
+) -> impl Iterator<Item = Item> + use<'a> {
     let begin = after.map_or_else(
         || Bound::Included(sled::IVec::from(&[kind])),
         |after| Bound::Excluded(after.clone()),
     );
-    store.tree.range((begin, Bound::Excluded(sled::IVec::from(&[kind + 1]))))
+    read(store, store.tree.range((begin, Bound::Excluded(sled::IVec::from(&[kind + 1])))))
 }

@@ -1,249 +1,207 @@
-//! One shard: a database of sled to which blocks are appended, and which is deleted as a whole.
+//! Reads a shard of format 5: a database of sled to which blocks were appended. sled never opens it, because its recovery
+//! would erase what follows any damage, and its cache would keep most of the file.
 //!
 //! ```text
-//! key     position 4: items are numbered from 0
-//! items   for each commit its index, then its blocks; each begins with an item of its own
-//! index   number of blocks 4 | for each: main 8 | sub 4 | sequence 8 | length 4
+//! key      position 4: items are numbered from 0
+//! items    for each commit its index, then its blocks; each begins with an item of its own
+//! index    number of blocks 4 | for each: main 8 | sub 4 | sequence 8 | length 4
+//! rows     number 8:           version 1 | items that count 4 | crc32c of all indexes 4
+//!          number 8 | page 4:  for each of 256 blocks: its dead records 2, or all bits if it was freed; no row if all are 0
 //! ```
-//! All numbers are big-endian. A row in the first database says how many items count, and has the checksum of all indexes.
-//! Each block has a checksum of its own.
-//!
-//! sled writes a whole leaf when it splits it, and with every tenth change. So empty items are inserted ahead: leaves
-//! are split while they are empty, then hold eight items, and each value is written once.
+//! All numbers are big-endian. No item was deleted, and leaves were split only while their values were empty. So the last
+//! value for a key in sled's log is the right one.
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeMap;
+use std::io;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::{Buf as _, Bytes};
 use crc32c::crc32c_append;
-use kvd_core::checkpoint::{BlockBytes, BlockId, StoreError};
+use kvd_core::checkpoint::{BlockId, StoreError, Table};
 use kvd_core::ids::{ChangeId, Revision};
-use parking_lot::RwLock;
+use kvd_core::mvcc::OutlinedBlock;
 
-use super::device::{self, Device};
-use super::pace::Pace;
-use super::verify::{PAGE_ITEMS, tell_cache_of};
-use super::{failed, opening, refused};
-use crate::space::stored;
+use super::flips::{self, SEGMENT_BYTES, varint};
+use crate::fs::DiskFile;
 
-/// A block of the usual size is one item.
+const VERSION: u8 = 1;
 const ITEM_BYTES: usize = 6656;
-
-const _: () = assert!((ITEM_BYTES + 16) * 19 < 512 * 1024 / 4 - 20, "a leaf must not spill");
-
-/// Empty items after the last one, so that the leaf which sled splits next has no values.
-const ITEMS_AHEAD: u32 = 24;
-
-/// Bytes that sled writes for an item besides its value.
-const ITEM_OVERHEAD_BYTES: u64 = 128;
-
 const ENTRY_BYTES: usize = 24;
+const PAGE_BLOCKS: usize = 256;
 
-/// The smallest cache of sled. It keeps a page in each of its 256 parts all the same.
-const CACHE_BYTES: u64 = 256;
+/// sled's kinds of messages with a whole page, and with a change of one.
+const NODE: u8 = 8;
+const LINK: u8 = 10;
 
-/// A block in a shard.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Entry {
-    pub(super) id: BlockId,
-    /// Position of its first item.
-    item: u32,
-    pub(super) len: u32,
+/// A block's id, the position of its first item, and its length.
+type Entry = (BlockId, u32, u32);
+
+/// The content of a shard's rows.
+#[derive(Default)]
+pub(crate) struct ShardRows {
+    items: u32,
+    crc: u32,
+    pages: BTreeMap<usize, Bytes>,
 }
 
-/// The end of the part of a shard that counts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct End {
-    pub(super) items: u32,
-    /// Of all indexes.
-    pub(super) crc: u32,
+impl ShardRows {
+    /// Groups rows by the numbers of their shards.
+    pub(crate) fn decode(rows: &[(Bytes, Bytes)]) -> Result<BTreeMap<u64, Self>, StoreError> {
+        let mut all = BTreeMap::<u64, Self>::new();
+        for (mut id, row) in rows.iter().cloned() {
+            let own = all.entry(id.try_get_u64().unwrap_or(0)).or_default();
+            match (id.len(), row.strip_prefix(&[VERSION])) {
+                (0, Some(mut end)) if end.len() == 8 => {
+                    (own.items, own.crc) = (end.get_u32(), end.get_u32())
+                }
+                (4, _) if row.len() == 2 * PAGE_BLOCKS => {
+                    drop(own.pages.insert(id.get_u32() as usize, row))
+                }
+                _ => return Err(StoreError::Corrupt("a shard has an unknown row".to_owned())),
+            }
+        }
+        Ok(all)
+    }
+
+    /// The marks of so many blocks.
+    pub(crate) fn marks(&self, count: usize) -> Vec<u16> {
+        let of =
+            |at| Some((&self.pages.get(&(at / PAGE_BLOCKS))?[2 * (at % PAGE_BLOCKS)..]).get_u16());
+        (0..count).map(|at: usize| of(at).unwrap_or(0)).collect()
+    }
 }
 
-/// An open shard.
-pub(super) struct Shard {
-    pub(super) dir: PathBuf,
-    tree: sled::Db,
-    pub(super) device: Device,
-    /// Shared by reads, because they too may make sled write.
-    reads: RwLock<()>,
-    /// Whether its live blocks should move to another shard. sled would not open the part after the damage again.
-    pub(super) is_damaged: AtomicBool,
+/// Where the items of a shard are in its file.
+pub(crate) struct Shard {
+    /// The offset of each, and its number of small records if it begins a block.
+    items: Vec<(u64, u8)>,
+    crc: u32,
+    /// The right values of bytes with a flipped bit, by their offsets.
+    corrected: BTreeMap<u64, u8>,
 }
 
 impl Shard {
-    /// Opens or creates the database. Its name is durable when this returns.
-    pub(super) fn open(dir: &Path, pace: &Pace) -> Result<Self, StoreError> {
-        if !(pace.options.room)(pace.plan().spare_bytes() / 2) {
-            return Err(StoreError::NoSpace);
+    /// Reads the whole file.
+    pub(crate) fn scan(file: &dyn DiskFile, rows: &ShardRows) -> io::Result<Self> {
+        let (items, corrected) = (vec![(0, 0); rows.items as usize], BTreeMap::new());
+        let mut shard = Self { items, crc: rows.crc, corrected };
+        let (mut segment, mut order) = (vec![0; SEGMENT_BYTES], Vec::new());
+        for begin in (0..file.len()?).step_by(SEGMENT_BYTES) {
+            let head = &mut segment[..flips::SEGMENT_HEAD_BYTES];
+            file.read_at(head, begin)?;
+            flips::correct(head);
+            order.extend(flips::number_of(head).map(|number| (number, begin)));
         }
-        std::fs::create_dir_all(dir).map_err(refused)?;
-        device::read_through(dir).map_err(failed)?;
-        let tree = opening::open_sled(dir, CACHE_BYTES).map_err(|error| match error.into() {
-            StoreError::Corrupt(why) => {
-                StoreError::Corrupt(format!("shard {}: {why}", dir.display()))
+        order.sort_unstable();
+        let mut lowest_keys = BTreeMap::new();
+        for (_, begin) in order {
+            let length = file.read_at(&mut segment, begin)?;
+            let segment = &mut segment[..length];
+            for at in flips::correct(segment) {
+                shard.corrected.insert(begin + at as u64, segment[at]);
             }
-            other => other,
-        })?;
-        let device = Device::new(dir).map_err(failed)?;
-        for parent in dir.ancestors().skip(1).take(2) {
-            std::fs::File::open(parent).and_then(|it| it.sync_all()).map_err(failed)?;
-        }
-        let (reads, is_damaged) = (RwLock::new(()), AtomicBool::new(false));
-        Ok(Self { dir: dir.to_owned(), tree, device, reads, is_damaged })
-    }
-
-    /// All blocks up to this end, dead or alive.
-    pub(super) fn entries(&self, end: End) -> Result<Vec<Entry>, StoreError> {
-        let (mut entries, mut found, mut page) = (Vec::new(), End::default(), None);
-        while found.items < end.items {
-            let count = self.item(found.items, &mut page)?.as_ref().try_get_u32();
-            let count = count.ok().filter(|count| *count < end.items - found.items);
-            let len = 4 + ENTRY_BYTES * count.ok_or_else(|| self.corrupt("has no index"))? as usize;
-            let index = self.record(found.items, len, &mut page)?;
-            found = follow(found, &index, &mut entries);
-        }
-        if found != end {
-            return Err(self.corrupt("has other blocks than its row names"));
-        }
-        Ok(entries)
-    }
-
-    /// Reads a block. `page` is the page of the last read, so that neighbours cost less.
-    pub(super) fn block(&self, entry: Entry, page: &mut Option<u32>) -> Result<Bytes, StoreError> {
-        let _reads = self.reads.read();
-        self.noting(self.record(entry.item, entry.len as usize, page).map(Bytes::from))
-    }
-
-    /// Notes if a step has met damage.
-    pub(super) fn noting<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
-        self.is_damaged.fetch_or(matches!(result, Err(StoreError::Corrupt(_))), Ordering::Relaxed);
-        result
-    }
-
-    /// Writes blocks after this end, durably, and returns the new end with their entries. They count once a row has
-    /// that end; until then, another attempt may overwrite them.
-    pub(super) fn append(
-        &self,
-        end: End,
-        blocks: &[(BlockId, BlockBytes)],
-        pace: &Pace,
-    ) -> Result<(End, Vec<Entry>), StoreError> {
-        let too_large = |_| StoreError::Failed("a block exceeds 4 GiB".to_owned());
-        let mut index = Vec::with_capacity(4 + ENTRY_BYTES * blocks.len());
-        index.put_u32(u32::try_from(blocks.len()).map_err(too_large)?);
-        for (id, block) in blocks {
-            index.put_i64(id.first.main.0);
-            index.put_u32(id.first.sub);
-            index.put_u64(id.sequence);
-            index.put_u32(u32::try_from(block.encoded_len()).map_err(too_large)?);
-        }
-        let index = Bytes::from(index);
-        let records = [index.clone()].into_iter().chain(blocks.iter().map(|(_, it)| it.encode()));
-        let items = records.flat_map(|record| {
-            let starts = (0..record.len()).step_by(ITEM_BYTES);
-            starts.map(move |start| record.slice(start..record.len().min(start + ITEM_BYTES)))
-        });
-        let (mut items, mut position) = (items.peekable(), end.items);
-        let flush_bytes = pace.plan().flush_bytes();
-        while items.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(item) = items.next_if(|_| bytes < flush_bytes) {
-                bytes += item.len() as u64 + ITEM_OVERHEAD_BYTES;
-                batch.push(item);
+            for (kind, page, body) in flips::messages(segment) {
+                let (lowest, end) = (lowest_keys.entry(page).or_default(), begin + body.end as u64);
+                shard.note(kind, lowest, &segment[body], end);
             }
-            self.device.reserve(pace, stored(bytes))?;
-            position = self.write(position, &batch)?;
-            pace.flush(&self.tree)?;
         }
-        self.device.sync().map_err(failed)?;
-        if self.device.has_blobs().map_err(failed)? {
-            return Err(StoreError::Failed("sled wrote a blob file, which it never syncs".into()));
-        }
-        let mut entries = Vec::with_capacity(blocks.len());
-        Ok((follow(end, &index, &mut entries), entries))
+        Ok(shard)
     }
 
-    /// Gives up the room that was allocated for further blocks.
-    pub(super) fn close(&self) -> Result<(), StoreError> {
-        let _no_reads = self.reads.write();
-        self.tree.flush().map_err(failed)?;
-        self.device.unreserve().map_err(failed)
+    /// Notes the values in a message that ends at this offset. Its keys lack what they share with the page's lowest key.
+    fn note(&mut self, kind: u8, lowest: &mut Vec<u8>, mut body: &[u8], end: u64) -> Option<()> {
+        let body = &mut body;
+        if kind == NODE {
+            // The next page, a merging child, two bytes, and the lowest and the highest key.
+            varint(body).and_then(|_| varint(body)).and_then(|_| body.split_off(..2))?;
+            *lowest = take_bytes(body)?.to_vec();
+            take_bytes(body)?;
+        }
+        // Zero stands for a leaf, and for a change that sets a value.
+        let count = match (kind, body.split_off_first()?) {
+            (NODE, 0) => varint(body)?,
+            (LINK, 0) => 1,
+            _ => return None,
+        };
+        for key in (0..count).map(|_| take_bytes(body)).collect::<Option<Vec<_>>>()? {
+            let (shared, value) =
+                (lowest.get(..4_usize.checked_sub(key.len())?)?, take_bytes(body)?);
+            let item = self.items.get_mut(shared.chain(key).get_u32() as usize);
+            if let Some(item) = item.filter(|_| !value.is_empty()) {
+                *item =
+                    (end - (body.len() + value.len()) as u64, OutlinedBlock::small_records(value));
+            }
+        }
+        Some(())
     }
 
-    /// Writes items from a position on, and returns the next one.
-    fn write(&self, first: u32, items: &[Bytes]) -> Result<u32, StoreError> {
-        let last = self.tree.last().map_err(failed)?;
-        let known =
-            last.and_then(|(key, _)| key.as_ref().try_get_u32().ok()).map_or(0, |it| it + 1);
-        let end = (first..).zip(items).last().map_or(first, |(last, _)| last + 1);
-        for position in known..end + ITEMS_AHEAD {
-            self.tree.insert(position.to_be_bytes(), &[][..]).map_err(failed)?;
-        }
-        let mut page = None;
-        for (position, item) in (first..).zip(items) {
-            // sled writes nothing if an earlier attempt has left the same value.
-            self.tree.insert(position.to_be_bytes(), &item[..]).map_err(failed)?;
-            self.tell_cache(position, item.len(), &mut page)?;
-        }
-        Ok(end)
-    }
-
-    fn record(
+    /// Fills a buffer with the items from a position on, unverified.
+    pub(crate) fn read(
         &self,
+        file: &dyn DiskFile,
         first: u32,
-        len: usize,
-        page: &mut Option<u32>,
-    ) -> Result<Vec<u8>, StoreError> {
-        let mut record = Vec::with_capacity(len);
-        for position in (first..).take(len.div_ceil(ITEM_BYTES)) {
-            record.extend_from_slice(&self.item(position, page)?);
+        buffer: &mut [u8],
+    ) -> io::Result<()> {
+        let items = self.items.iter().skip(first as usize);
+        for (part, (offset, _)) in buffer.chunks_mut(ITEM_BYTES).zip(items) {
+            file.read_at(part, *offset)?;
+            for (at, byte) in self.corrected.range(offset..&(offset + part.len() as u64)) {
+                part[usize::try_from(at - offset).map_err(io::Error::other)?] = *byte;
+            }
         }
-        if record.len() == len { Ok(record) } else { Err(self.corrupt("has lost a value")) }
+        Ok(())
     }
 
-    fn item(&self, position: u32, page: &mut Option<u32>) -> Result<sled::IVec, StoreError> {
-        let item = self.tree.get(position.to_be_bytes()).map_err(failed)?;
-        let item = item.ok_or_else(|| self.corrupt("is cut off"))?;
-        self.tell_cache(position, item.len(), page)?;
-        Ok(item)
+    pub(crate) fn small_records(&self, first: u32) -> u8 {
+        self.items.get(first as usize).map_or(0, |(_, records)| *records)
     }
 
-    fn tell_cache(
-        &self,
-        position: u32,
-        len: usize,
-        page: &mut Option<u32>,
-    ) -> Result<(), StoreError> {
-        let next = position / u32::try_from(PAGE_ITEMS).expect("a page has few items");
-        if page.replace(next) == Some(next) {
-            return Ok(());
+    /// All blocks, dead or alive; `None` if an index is damaged.
+    pub(crate) fn entries(&self, file: &dyn DiskFile) -> io::Result<Option<Vec<Entry>>> {
+        let after = |item: u32, len: usize| {
+            item.saturating_add(len.div_ceil(ITEM_BYTES).try_into().unwrap_or(u32::MAX))
+        };
+        let (mut entries, mut item, mut crc) = (Vec::new(), 0, 0);
+        while (item as usize) < self.items.len() {
+            let mut count = [0; 4];
+            self.read(file, item, &mut count)?;
+            let count = self.items.len().min(u32::from_be_bytes(count) as usize);
+            let mut index = vec![0; 4 + ENTRY_BYTES * count];
+            self.read(file, item, &mut index)?;
+            (item, crc) = (after(item, index.len()), crc32c_append(crc, &index));
+            for mut bytes in index[4..].chunks_exact(ENTRY_BYTES) {
+                let (id, len) = (take_block_id(&mut bytes), bytes.get_u32());
+                entries.push((id, item, len));
+                item = after(item, len.max(1) as usize);
+            }
         }
-        tell_cache_of(&self.tree, &position.to_be_bytes(), len)
+        Ok(((item as usize, crc) == (self.items.len(), self.crc)).then_some(entries))
     }
 
-    fn corrupt(&self, what: &str) -> StoreError {
-        StoreError::Corrupt(format!("shard {} {what}", self.dir.display()))
+    /// The rows that name it, with these marks.
+    pub(crate) fn rows(&self, number: u64, marks: &[u16]) -> Vec<(Table, Bytes, Bytes)> {
+        let (id, items) = (number.to_be_bytes(), (self.items.len() as u64).to_be_bytes());
+        let first = (id.to_vec(), [&[VERSION], &items[4..], &self.crc.to_be_bytes()].concat());
+        let pages = (0_u32..).zip(marks.chunks(PAGE_BLOCKS));
+        let pages = pages.filter(|(_, page)| page.iter().any(|it| *it != 0)).map(|(at, page)| {
+            let mut row = Vec::from_iter(page.iter().flat_map(|marks| marks.to_be_bytes()));
+            row.resize(2 * PAGE_BLOCKS, 0);
+            ([&id[..], &at.to_be_bytes()].concat(), row)
+        });
+        [first]
+            .into_iter()
+            .chain(pages)
+            .map(|(id, row)| (Table::Shard, id.into(), row.into()))
+            .collect()
     }
 }
 
-/// The number of items at the front with which their bytes reach a limit, and these bytes.
-pub(super) fn leading<T>(items: &[T], limit: u64, bytes_of: impl Fn(&T) -> u64) -> (usize, u64) {
-    let (mut count, mut bytes) = (0, 0);
-    while let Some(item) = items.get(count).filter(|_| bytes < limit) {
-        (count, bytes) = (count + 1, bytes + bytes_of(item));
-    }
-    (count, bytes)
+fn take_bytes<'a>(body: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(varint(body)?).ok()?;
+    body.split_off(..length)
 }
 
-/// Adds the entries of the index at this end, and returns the end after their blocks.
-fn follow(end: End, index: &[u8], entries: &mut Vec<Entry>) -> End {
-    let items = |len: usize| u32::try_from(len.div_ceil(ITEM_BYTES)).unwrap_or(u32::MAX);
-    let mut item = end.items.saturating_add(items(index.len()));
-    for mut bytes in index[4..].chunks_exact(ENTRY_BYTES) {
-        let first = ChangeId { main: Revision(bytes.get_i64()), sub: bytes.get_u32() };
-        let (id, len) = (BlockId { first, sequence: bytes.get_u64() }, bytes.get_u32());
-        entries.push(Entry { id, item, len });
-        item = item.saturating_add(items(len as usize));
-    }
-    End { items: item, crc: crc32c_append(end.crc, index) }
+/// Takes the first 20 bytes of an index's entry.
+pub(crate) fn take_block_id(entry: &mut &[u8]) -> BlockId {
+    let first = ChangeId { main: Revision(entry.get_i64()), sub: entry.get_u32() };
+    BlockId { first, sequence: entry.get_u64() }
 }

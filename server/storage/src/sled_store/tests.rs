@@ -5,13 +5,7 @@ use kvd_core::checkpoint::conformance::{self, checkpoint};
 use super::*;
 
 fn options() -> StoreOptions {
-    StoreOptions {
-        cache_bytes: 16 << 20,
-        flushed: Arc::new(|_| {}),
-        rest: Arc::new(|_| {}),
-        room: Arc::new(|_| true),
-        plan: Arc::new(|| Plan::AMPLE),
-    }
+    StoreOptions::for_tests(Plan::AMPLE)
 }
 
 fn open(dir: &Path) -> SledStore {
@@ -91,16 +85,10 @@ fn an_older_row_does_not_pass_for_a_lost_newer_one() {
     store.tree.remove(keys::item(&keys::row(Table::Lease, b"7", 2), 0)).unwrap();
     store.tree.remove(keys::item(&keys::garbage(&old, 2), 0)).unwrap();
     drop(store);
-    // Also detected if `read` visits rows while the store is opened.
-    for visits in [true, false] {
-        let opened = SledStore::open_and_read(folder.path(), options(), |store| {
-            if visits { store.rows(&mut |_, _, _| Ok(())) } else { Ok(()) }
-        });
-        let Err(OpenError::Broken { reason }) = opened else {
-            panic!("an older row was served");
-        };
-        assert!(reason.contains("not those of the meta"), "{reason}");
-    }
+    let Err(OpenError::Broken { reason }) = SledStore::open(folder.path(), options()) else {
+        panic!("an older row was served");
+    };
+    assert!(reason.contains("not those of the meta"), "{reason}");
 }
 
 /// Any limit or device may fail temporarily, even on all members at once.
@@ -113,7 +101,7 @@ fn what_the_system_refuses_says_nothing_of_the_content() {
         // Once sled has failed, it returns copies of the first error.
         let error = sled::Error::Io(refusal).clone();
         let opened =
-            SledStore::open_and_read(folder.path(), options(), |_| Err::<(), _>(failed(error)));
+            MirroredStore::open_and_read(folder.path(), options(), |_| Err::<(), _>(failed(error)));
         assert!(matches!(opened, Err(OpenError::Io { .. })), "{text}");
         open(folder.path());
     }

@@ -4,7 +4,7 @@
 //! ```text
 //!   free bytes   |--- critical ---|-------- the way out --------|----------- growth -----------|
 //!                  a checkpoint     tombstones of all keys,       puts, and log for slow peers
-//!                                   the copy of one shard
+//!                                   the copy of one file
 //! ```
 //! Without bytes for growth, a member is low on space. Below the critical bytes it accepts no entries.
 
@@ -14,7 +14,7 @@ pub const GRAIN_BYTES: u64 = 256 << 10;
 /// Sizes are multiples of a unit, which is this fraction of the usable bytes.
 const UNITS: u64 = 128;
 
-/// From 4 GiB on, sizes stay as they are: larger shards would only make each step of freeing space longer.
+/// From 4 GiB on, sizes stay as they are: larger files would only make each step of freeing space longer.
 const UNIT_BYTES_MAX: u64 = 32 << 20;
 
 /// More changes would take memory and make starts slow.
@@ -106,17 +106,17 @@ impl Plan {
         1 << (log_bytes / 8).clamp(self.grain, self.log_unit.min(64 * self.grain)).ilog2()
     }
 
-    /// Bytes from which a shard takes no more blocks. Each open shard keeps up to 256 of its pages in memory, so they
-    /// must be few.
+    /// Free bytes for the copy of one file with its outlines, or of one shard of format 5.
     #[must_use]
-    pub fn shard_bytes(self) -> u64 {
+    pub fn copy_bytes(self) -> u64 {
         8 * self.unit
     }
 
-    /// Bytes of blocks up to which a store needs no shards: sled's first database is small enough to be copied whole.
+    /// The most bytes of blocks in sled. It writes each of them several times, and its cache ignores its limit for
+    /// pages that are seldom read.
     #[must_use]
-    pub fn unsharded_bytes(self) -> u64 {
-        (self.shard_bytes() / 4).min(64 * self.grain)
+    pub fn newest_bytes(self) -> u64 {
+        self.unit.min(4 * self.grain)
     }
 
     /// Bytes of garbage that are not worth a copy of anything.
@@ -125,11 +125,11 @@ impl Plan {
         self.unit.min(16 * self.grain)
     }
 
-    /// Bytes of blocks from which a file of values takes no more. They are sorted in memory. With smaller files, the
+    /// Bytes of blocks from which a file takes no more. They are sorted in memory. With smaller files, the
     /// values of a list would lie in more places.
     #[must_use]
     pub fn value_file_bytes(self) -> u64 {
-        (self.shard_bytes() / 2).min(128 * self.grain)
+        (self.copy_bytes() / 2).min(128 * self.grain)
     }
 
     /// Bytes written between two syncs; small, so that one sync does not delay those of the log for long.
@@ -144,8 +144,8 @@ impl Plan {
         4 * self.grain
     }
 
-    /// Free bytes for a start, and for a few more unless the volume is tiny. sled writes its page tables, and fills the last
-    /// segment of each database.
+    /// Free bytes for a start, and for a few more unless the volume is tiny. sled writes its page table and fills its last
+    /// segment, or is rebuilt.
     #[must_use]
     pub fn ballast_bytes(self, own_bytes: u64) -> u64 {
         let more = self.unit.min(2 * self.spare_bytes()) + (own_bytes / 32).min(8 * UNIT_BYTES_MAX);
@@ -164,10 +164,10 @@ impl Plan {
     }
 
     /// Free bytes below which the state's volume is low on space. If a share of the keys is deleted, their tombstones
-    /// take that share of their reserve, and the emptiest shard needs at most the other share of its own. So one
+    /// take that share of their reserve, and the emptiest file needs at most the other share of its own. So one
     /// reserve serves both.
     fn low_bytes(self, removal: Removal) -> u64 {
-        let way_out = stored(removal.tombstone_bytes).max(self.shard_bytes()) + removal.mark_bytes;
+        let way_out = stored(removal.tombstone_bytes).max(self.copy_bytes()) + removal.mark_bytes;
         self.low_bytes_of_log().saturating_add(way_out)
     }
 }
@@ -251,7 +251,7 @@ impl Room {
     /// Whether so little is left that garbage is worth removing even where it is thin.
     #[must_use]
     pub fn is_short(self) -> bool {
-        self.growth_bytes() < self.plan.shard_bytes()
+        self.growth_bytes() < self.plan.copy_bytes()
     }
 
     /// The most bytes of a log of this length that are kept for a follower that is slow or that receives a state. A
@@ -290,7 +290,7 @@ mod tests {
     fn sizes_follow_the_volume() {
         let sizes = |mib: u64| {
             let Room { plan, low_bytes, .. } = room(mib * MIB, 0, Level::Plenty);
-            [plan.segment_bytes(u64::MAX), plan.checkpoint_bytes(), plan.shard_bytes(), low_bytes]
+            [plan.segment_bytes(u64::MAX), plan.checkpoint_bytes(), plan.copy_bytes(), low_bytes]
                 .map(|bytes| bytes >> 10)
         };
         assert_eq!(sizes(32), [256, 256, 2048, 4928]);
@@ -316,12 +316,12 @@ mod tests {
     }
 
     #[test]
-    fn a_small_volume_of_the_log_makes_no_small_shards() {
+    fn a_small_volume_of_the_log_makes_no_small_files() {
         let state = Volume { free_bytes: 100 << 30, own_bytes: 0, ballast_bytes: 0 };
         let log = Volume { free_bytes: 2 * MIB, own_bytes: 30 * MIB, ballast_bytes: 0 };
         let room = Room::assess(GRAIN_BYTES, state, Some(log), Removal::default(), Level::Plenty);
         assert!(room.is_of_log && room.level == Level::Critical);
-        assert_eq!(room.plan.shard_bytes(), Plan::AMPLE.shard_bytes());
+        assert_eq!(room.plan.copy_bytes(), Plan::AMPLE.copy_bytes());
         assert_eq!(room.plan.checkpoint_bytes(), GRAIN_BYTES);
     }
 
@@ -339,9 +339,9 @@ mod tests {
             let [falling, rising] = [Level::Plenty, Level::Critical].map(|it| room(size, own, it));
             prop_assert!(rising.level <= falling.level);
             prop_assert!(room(size, own / 2, Level::Plenty).level >= falling.level);
-            let shard = falling.plan.shard_bytes();
+            let copy = falling.plan.copy_bytes();
             if falling.level == Level::Plenty {
-                prop_assert!(falling.entry_bytes() - falling.growth_bytes() > shard);
+                prop_assert!(falling.entry_bytes() - falling.growth_bytes() > copy);
             }
             prop_assert!(used > 500 || rising.level == Level::Plenty, "half a volume is not full");
         }

@@ -1,15 +1,19 @@
-//! One file of large values, and the row that names it.
+//! One file of blocks, and the row that names it.
 //!
 //! ```text
-//! values/<number>   blocks in key order | outlines in id order | index in id order
-//! index entry       main 8 | sub 4 | sequence 8 | offset of the block 4 | its length 4 | length of its outline 4
-//! row               version 1 | outlines | index | one bit for each entry, set if its block is dead
-//! outlines, index   offset 4 | length 4 | crc32c 4
+//! values/<number>   index | blocks | zeros up to the next sector | index | outlines
+//! index             for each block in id order, in varints: main - the one before | sub | sequence | its offset among
+//!                   the blocks | its length | length of its outline | number of its small records
+//! blocks            small ones in id order, then large ones in key order
+//! outlines          in id order, each followed by a crc32c 4 that continues the index's plus the block's position in it
+//! row               version 1 | length of the index 4 | its crc32c 4 | offset of its copy 4 | one bit for each block,
+//!                   set if it is freed | one bit for each, set if it has dead records | for each of those, their mask 2
 //! ```
-//! All numbers are big-endian. The row has the checksums, so another file cannot pass for this one. Each block has a
-//! checksum of its own. Outlines and index only repeat what the blocks say, so they can be derived again.
+//! Numbers of fixed length are big-endian. The row has the checksum, so another file cannot pass for this one. Each block
+//! has a checksum of its own. Each half of a file has all keys and ids, and the halves share no sector.
 
-mod keys;
+mod older;
+mod write;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,32 +21,38 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use crc32c::crc32c;
-use kvd_core::checkpoint::{BlockId, StoreError};
+use crc32c::{crc32c, crc32c_append};
+use kvd_core::checkpoint::{BlockId, StoreError, Table};
+use kvd_core::codec::take_varint;
 use kvd_core::ids::{ChangeId, Revision};
-use kvd_core::mutants::{Mutant, active};
-use kvd_core::mvcc::LargeBlock;
 
 use super::failed;
-use crate::fs::{Disk, DiskFile, OpenMode, is_full};
+use crate::fs::{Disk, DiskFile, SECTOR_BYTES};
+use crate::sled_store::Shard;
 
 /// The directory of these files, in the state's directory.
 pub const FOLDER: &str = "values";
 
-/// Bytes between two syncs while a member serves; small, so that one sync does not delay those of the log for long.
-pub(super) const SYNC_BYTES: usize = 1 << 20;
+/// The same for the shards of format 5. Their numbers have the bit [`SHARD`] here.
+pub(crate) const SHARDS: &str = "shards";
+const SHARD: u64 = 1 << 63;
 
-const VERSION: u8 = 1;
-const ENTRY_BYTES: usize = 32;
+const VERSION: u8 = 2;
 
-/// Blocks with at most this many bytes between them are read together.
+/// The marks of a freed block. A live block has a live record.
+pub(super) const FREED: u16 = u16::MAX;
+
+/// Large blocks with at most this many bytes between them are read together.
 const GAP_BYTES: u64 = 4 << 10;
 
-/// Bytes after the blocks of a list that the system is asked to read too, because the next keys' values lie there.
-const AHEAD_BYTES: u64 = 64 << 10;
+/// Bytes that are read ahead: of outlines, and after the large blocks of a list, where the next keys' values lie.
+const AHEAD_BYTES: u32 = 64 << 10;
+
+/// A row of the inner store.
+pub(super) type Row = (Table, Bytes, Bytes);
 
 /// Bytes of a file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Span {
     offset: u32,
     pub(super) len: u32,
@@ -51,6 +61,11 @@ pub(super) struct Span {
 impl Span {
     fn end(self) -> u64 {
         u64::from(self.offset) + u64::from(self.len)
+    }
+
+    /// So many bytes after these.
+    fn next(self, len: u32) -> Self {
+        Self { offset: self.offset.saturating_add(self.len), len }
     }
 }
 
@@ -61,107 +76,104 @@ struct Section {
     crc: u32,
 }
 
-/// A block in a file's index.
+/// Where a block is.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Entry {
-    pub(super) id: BlockId,
-    pub(super) span: Span,
-    outline_len: u32,
-}
-
-/// Which entries of an index are dead.
-#[derive(Clone, Debug)]
-pub(super) struct Dead(Vec<u8>);
-
-impl Dead {
-    pub(super) fn contains(&self, entry: usize) -> bool {
-        self.0[entry / 8] & 1 << (entry % 8) != 0
-    }
-
-    pub(super) fn insert(&mut self, entry: usize) {
-        self.0[entry / 8] |= 1 << (entry % 8);
-    }
+pub(super) struct Place {
+    pub(super) file: u64,
+    /// Position in the file's index.
+    pub(super) entry: u32,
+    pub(super) block: Span,
+    /// Empty if it has none.
+    pub(super) outline: Span,
+    /// Zero for a large block.
+    pub(super) small_records: u8,
 }
 
 /// A file with its index.
 pub(super) struct Indexed {
-    pub(super) file: Arc<ValueFile>,
-    pub(super) entries: Vec<Entry>,
-    pub(super) dead: Dead,
+    pub(super) file: Arc<BlockFile>,
+    pub(super) entries: Vec<(BlockId, Place)>,
+    /// For each entry, its dead records or [`FREED`].
+    pub(super) marks: Vec<u16>,
+}
+
+enum Layout {
+    /// The span is that of the index's second copy.
+    Current(Section),
+    Older(older::Sections),
+    Shard(Shard),
 }
 
 /// An open file.
-pub(super) struct ValueFile {
+pub(super) struct BlockFile {
     pub(super) number: u64,
+    /// Its length.
+    pub(super) bytes: u64,
     handle: Arc<dyn DiskFile>,
-    outlines: Section,
-    index: Section,
+    layout: Layout,
     /// Whether its live blocks should move to another file.
     is_damaged: AtomicBool,
+    is_uncached: AtomicBool,
 }
 
-impl ValueFile {
-    /// Verifies large blocks and writes them into a new file, durably. If the disk is full, nothing is left of it.
-    pub(super) fn write(
+/// The bytes of a file from an offset on, which an earlier read has left.
+#[derive(Default)]
+pub(super) struct Window(u32, Bytes);
+
+impl BlockFile {
+    /// Opens the file that a row names, and verifies its index.
+    pub(super) fn open(disk: &dyn Disk, id: &[u8], row: &[u8]) -> Result<Indexed, StoreError> {
+        let unknown = || StoreError::Corrupt("a file of blocks has an unknown row".to_owned());
+        let number = id.try_into().map(u64::from_be_bytes).map_err(|_| unknown())?;
+        let (version, mut rest) = row.split_first().ok_or_else(unknown)?;
+        let layout = match (*version, rest.len()) {
+            (VERSION, 12..) => {
+                let (len, crc) = (rest.get_u32(), rest.get_u32());
+                Layout::Current(Section { span: Span { offset: rest.get_u32(), len }, crc })
+            }
+            (older::VERSION, 24..) => Layout::Older(older::Sections::decode(&mut rest)),
+            _ => return Err(unknown()),
+        };
+        let file = Self::new(disk, number, |_| Ok(layout))?;
+        let entries = file.entries()?;
+        let marks = decode_marks(rest, entries.len()).ok_or_else(unknown)?;
+        Ok(Indexed { file, entries, marks })
+    }
+
+    fn new(
         disk: &dyn Disk,
         number: u64,
-        blocks: Vec<(BlockId, Bytes)>,
-        sync_bytes: usize,
-    ) -> Result<Indexed, StoreError> {
-        let blocks = blocks.into_iter().map(|(id, block)| LargeBlock::read(id, block));
-        let blocks = blocks.collect::<Result<Vec<_>, _>>();
-        let mut blocks = blocks.map_err(|error| StoreError::Corrupt(error.to_string()))?;
-        blocks.sort_unstable_by(|a, b| (&a.key, a.id).cmp(&(&b.key, b.id)));
-        disk.create_dir_all(Path::new(FOLDER)).map_err(refused)?;
-        let handle = disk.open(&path(number), OpenMode::Create).map_err(refused)?;
-        let output = Output { handle, buffer: Vec::new(), written: 0, sync_bytes };
-        let written = output.fill(number, &blocks);
-        if matches!(written, Err(StoreError::NoSpace)) {
-            disk.remove_file(&path(number)).map_err(failed)?;
-        }
-        let written = written?;
-        if !active(Mutant::ValueFileNameUnsynced) {
-            disk.sync_dir(Path::new(FOLDER)).map_err(failed)?;
-            disk.sync_dir(Path::new("")).map_err(failed)?;
-        }
-        Ok(written)
+        layout: impl FnOnce(&dyn DiskFile) -> io::Result<Layout>,
+    ) -> Result<Arc<Self>, StoreError> {
+        let open = || {
+            let handle = disk.open_immutable(&path(number))?;
+            let (bytes, layout) = (handle.len()?, layout(&*handle)?);
+            let (is_damaged, is_uncached) = Default::default();
+            Ok(Arc::new(Self { number, bytes, handle, layout, is_damaged, is_uncached }))
+        };
+        open().map_err(|error| unreadable(number, &error))
     }
 
-    /// Opens the file that a row names, and verifies its index.
-    pub(super) fn open(disk: &dyn Disk, number: u64, row: &[u8]) -> Result<Indexed, StoreError> {
-        let (outlines, index, dead) =
-            decode_row(row).ok_or_else(|| corrupt(number, "has an unknown row"))?;
-        let handle =
-            disk.open(&path(number), OpenMode::Read).map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => corrupt(number, "is missing"),
-                _ => unreadable(number, &error),
-            })?;
-        let file = Self { number, handle, outlines, index, is_damaged: AtomicBool::new(false) };
-        Ok(Indexed { entries: file.entries()?, file: Arc::new(file), dead })
+    /// The rows that name it, with these marks.
+    pub(super) fn rows(&self, marks: &[u16]) -> Vec<Row> {
+        let freed = bits(marks, |marks| marks == FREED);
+        let row = match &self.layout {
+            Layout::Shard(shard) => return shard.rows(self.number ^ SHARD, marks),
+            Layout::Older(sections) => [sections.encode(), freed].concat(),
+            Layout::Current(Section { span, crc }) => {
+                let (mut row, is_marked) = (vec![VERSION], |marks| ![0, FREED].contains(&marks));
+                [span.len, *crc, span.offset].into_iter().for_each(|number| row.put_u32(number));
+                row.extend(freed.into_iter().chain(bits(marks, is_marked)));
+                marks.iter().filter(|it| is_marked(**it)).for_each(|marks| row.put_u16(*marks));
+                row
+            }
+        };
+        vec![(Table::ValueFile, Bytes::copy_from_slice(&self.number.to_be_bytes()), row.into())]
     }
 
-    /// The id of its row.
-    pub(super) fn row_id(&self) -> Bytes {
-        Bytes::copy_from_slice(&self.number.to_be_bytes())
-    }
-
-    pub(super) fn row(&self, dead: &Dead) -> Bytes {
-        let mut row = vec![VERSION];
-        for Section { span, crc } in [self.outlines, self.index] {
-            [span.offset, span.len, crc].into_iter().for_each(|number| row.put_u32(number));
-        }
-        row.extend_from_slice(&dead.0);
-        row.into()
-    }
-
-    /// Bytes of the whole file.
-    pub(super) fn bytes(&self) -> u64 {
-        self.index.span.end()
-    }
-
-    /// Bytes of its blocks, dead or alive.
-    pub(super) fn block_bytes(&self) -> u64 {
-        self.outlines.span.offset.into()
+    /// Whether it has a layout from before format 6.
+    pub(super) fn is_outdated(&self) -> bool {
+        !matches!(self.layout, Layout::Current(_))
     }
 
     pub(super) fn is_damaged(&self) -> bool {
@@ -169,85 +181,145 @@ impl ValueFile {
     }
 
     pub(super) fn note_damage(&self) {
-        self.is_damaged.store(true, Ordering::Relaxed);
+        if !self.is_damaged.swap(true, Ordering::Relaxed) {
+            tracing::warn!(file = %path(self.number).display(), "a file of blocks is damaged");
+        }
     }
 
-    fn entries(&self) -> Result<Vec<Entry>, StoreError> {
-        let index = match self.section(self.index) {
-            Err(error @ StoreError::Corrupt(_)) => return self.derive_entries()?.ok_or(error),
-            index => index?,
-        };
-        let entry = |mut bytes: &[u8]| {
-            let first = ChangeId { main: Revision(bytes.get_i64()), sub: bytes.get_u32() };
-            let id = BlockId { first, sequence: bytes.get_u64() };
-            let span = Span { offset: bytes.get_u32(), len: bytes.get_u32() };
-            Entry { id, span, outline_len: bytes.get_u32() }
-        };
-        Ok(index.chunks_exact(ENTRY_BYTES).map(entry).collect())
+    /// Drops it from the system's cache, once. Data that is read later is cached again and stays.
+    pub(super) fn uncache(&self) {
+        if !self.is_uncached.swap(true, Ordering::Relaxed) {
+            self.handle.uncache();
+        }
     }
 
-    /// The outlines of the blocks that are alive, in order of their ids.
-    pub(super) fn outlines(&self, dead: &Dead) -> Result<Vec<(BlockId, Bytes)>, StoreError> {
-        let mut rest = match self.section(self.outlines) {
-            Err(error @ StoreError::Corrupt(_)) => return self.derive_outlines(dead)?.ok_or(error),
-            section => section?,
-        };
-        let mut outlines = Vec::new();
-        for (at, entry) in self.entries()?.into_iter().enumerate() {
-            let outline = rest.split_to(rest.len().min(entry.outline_len as usize));
-            if !dead.contains(at) {
-                outlines.push((entry.id, outline));
+    /// Reads its index.
+    pub(super) fn entries(&self) -> Result<Vec<(BlockId, Place)>, StoreError> {
+        let entries = match &self.layout {
+            Layout::Shard(shard) => self.shard_entries(shard)?,
+            Layout::Older(sections) => self.older_entries(*sections)?,
+            Layout::Current(Section { span, crc }) => {
+                let copies = [self.read(Span { offset: 0, ..*span })?, self.read(*span)?];
+                if copies[0] != copies[1] {
+                    self.note_damage();
+                }
+                intact(&copies, *crc).and_then(|index| self.decode_index(&index, *span))
             }
+        };
+        entries.ok_or_else(|| corrupt(self.number, "has damaged keys"))
+    }
+
+    fn decode_index(&self, mut index: &[u8], span: Span) -> Option<Vec<(BlockId, Place)>> {
+        let (mut entries, mut main, mut outline) = (Vec::new(), 0_i64, span);
+        let short = |index: &mut &[u8]| u32::try_from(take_varint(index)?).ok();
+        while let index @ [_, ..] = &mut index {
+            main = main.wrapping_add_unsigned(take_varint(index)?);
+            let first = ChangeId { main: Revision(main), sub: short(index)? };
+            let id = BlockId { first, sequence: take_varint(index)? };
+            let block = Span { offset: span.len.checked_add(short(index)?)?, len: short(index)? };
+            outline = outline.next(short(index)?.checked_add(4)?);
+            let (entry, small_records) = (entries.len().try_into().ok()?, index.try_get_u8().ok()?);
+            entries.push((id, Place { file: self.number, entry, block, outline, small_records }));
         }
-        Ok(outlines)
+        Some(entries)
     }
 
-    fn section(&self, Section { span, crc }: Section) -> Result<Bytes, StoreError> {
-        let read = self.read(span).and_then(|bytes| match crc32c(&bytes) == crc {
-            true => Ok(bytes.into()),
-            false => Err(corrupt(self.number, "has damaged keys")),
-        });
-        read.inspect_err(|_| self.note_damage())
+    /// The outline of a block, verified; `None` if it has none or that is damaged.
+    pub(super) fn outline(
+        &self,
+        place: Place,
+        window: &mut Window,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let span @ Span { offset, len: len @ 1.. } = place.outline else { return Ok(None) };
+        if offset < window.0 || span.end() > u64::from(window.0) + window.1.len() as u64 {
+            let left = u32::try_from(self.bytes.saturating_sub(offset.into())).unwrap_or(u32::MAX);
+            *window =
+                Window(offset, self.read(Span { offset, len: len.max(left.min(AHEAD_BYTES)) })?);
+        }
+        let at = (offset - window.0) as usize;
+        let mut outline = window.1.slice(at..at + len as usize);
+        // The outlines of an older file were verified together with its index.
+        if let Layout::Current(index) = self.layout {
+            let end = outline.len() - 4;
+            if outline[end..] != outline_crc(index.crc, place.entry, &outline[..end]) {
+                self.note_damage();
+                return Ok(None);
+            }
+            outline.truncate(end);
+        }
+        Ok(Some(outline))
     }
 
-    fn read(&self, span: Span) -> Result<Vec<u8>, StoreError> {
+    /// Reads without verifying. Bytes that are cut off read as zeros.
+    pub(super) fn read(&self, span: Span) -> Result<Bytes, StoreError> {
         let mut bytes = vec![0; span.len as usize];
-        match self.handle.read_at(&mut bytes, span.offset.into()) {
-            Ok(read) if read == bytes.len() => Ok(bytes),
-            Ok(_) => Err(corrupt(self.number, "is cut off")),
-            Err(error) => Err(unreadable(self.number, &error)),
-        }
+        let read = match &self.layout {
+            Layout::Shard(shard) => shard.read(&*self.handle, span.offset, &mut bytes),
+            _ => self.handle.read_at(&mut bytes, span.offset.into()).map(drop),
+        };
+        read.map(|()| bytes.into()).map_err(|error| unreadable(self.number, &error))
     }
+}
+
+fn outline_crc(index_crc: u32, entry: u32, outline: &[u8]) -> [u8; 4] {
+    crc32c_append(index_crc.wrapping_add(entry), outline).to_be_bytes()
+}
+
+/// The bytes with this checksum: one of two copies, or the beginning of one and the end of the other.
+fn intact([one, other]: &[Bytes; 2], crc: u32) -> Option<Vec<u8>> {
+    let cuts = (0..one.len()).step_by(SECTOR_BYTES);
+    let joined = cuts.flat_map(|at| [[&one[..at], &other[at..]], [&other[..at], &one[at..]]]);
+    joined.map(|parts| parts.concat()).find(|bytes| crc32c(bytes) == crc)
+}
+
+fn bits(marks: &[u16], is_set: impl Fn(u16) -> bool) -> Vec<u8> {
+    let byte = |eight: &[u16]| eight.iter().rfold(0, |byte, it| byte << 1 | u8::from(is_set(*it)));
+    marks.chunks(8).map(byte).collect()
+}
+
+/// The row of an older file ends after the freed blocks.
+fn decode_marks(row: &[u8], count: usize) -> Option<Vec<u16>> {
+    let (freed, rest) = row.split_at_checked(count.div_ceil(8))?;
+    let (marked, mut masks) = rest.split_at_checked(freed.len()).unwrap_or((&[], rest));
+    let has = |bits: &[u8], at: usize| bits.get(at / 8).is_some_and(|it| it >> (at % 8) & 1 == 1);
+    let marks = (0..count).map(|at| match has(marked, at) {
+        true => masks.try_get_u16().ok(),
+        false => Some(if has(freed, at) { FREED } else { 0 }),
+    });
+    marks.collect::<Option<_>>().filter(|_| masks.is_empty())
 }
 
 /// Reads blocks, each with a tag of the caller. Neighbours take one read, and the device gets all reads at once.
 pub(super) fn read_all<T: Copy>(
-    mut wanted: Vec<(Arc<ValueFile>, Span, T)>,
+    mut wanted: Vec<(Arc<BlockFile>, Place, T)>,
     mut found: impl FnMut(T, Bytes),
 ) -> Result<(), StoreError> {
-    wanted.sort_unstable_by_key(|(file, span, _)| (file.number, span.offset));
+    wanted.sort_unstable_by_key(|(_, place, _)| (place.file, place.block.offset));
+    let if_large = |place: &Place, bytes| if place.small_records == 0 { bytes } else { 0 };
     let groups = || {
-        let near = wanted.chunk_by(|(a, before, _), (b, after, _)| {
-            a.number == b.number && u64::from(after.offset) <= before.end() + GAP_BYTES
+        let near = wanted.chunk_by(|(_, before, _), (_, after, _)| {
+            let reach = before.block.end() + if_large(before, GAP_BYTES);
+            before.file == after.file
+                && !is_shard(after.file)
+                && u64::from(after.block.offset) <= reach
         });
         near.map(|group| {
-            let (first, last) = (group[0].1, group[group.len() - 1].1);
+            let (first, last) = (group[0].1.block, group[group.len() - 1].1.block);
             let len = (last.offset - first.offset).saturating_add(last.len);
             (&group[0].0, Span { len, ..first }, group)
         })
     };
-    if wanted.len() > 1 {
-        for (file, whole, _) in groups() {
-            file.handle.read_soon(whole.offset.into(), u64::from(whole.len) + AHEAD_BYTES);
-        }
+    for (file, whole, group) in groups().filter(|it| wanted.len() > 1 && !is_shard(it.0.number)) {
+        let len = u64::from(whole.len) + if_large(&group[0].1, AHEAD_BYTES.into());
+        file.handle.read_soon(whole.offset.into(), len);
     }
     for (file, whole, group) in groups() {
         let bytes = file.read(whole)?;
         if let [(_, _, tag)] = group {
-            found(*tag, bytes.into());
+            found(*tag, bytes);
             continue;
         }
-        for (_, span, tag) in group {
+        for (_, Place { block: span, .. }, tag) in group {
             let block = bytes[(span.offset - whole.offset) as usize..].get(..span.len as usize);
             let block = block.ok_or_else(|| corrupt(file.number, "has overlapping blocks"))?;
             // A slice would keep its neighbours in memory.
@@ -257,95 +329,28 @@ pub(super) fn read_all<T: Copy>(
     Ok(())
 }
 
-/// A file that is being written.
-struct Output {
-    handle: Arc<dyn DiskFile>,
-    buffer: Vec<u8>,
-    written: u64,
-    sync_bytes: usize,
-}
-
-impl Output {
-    fn fill(mut self, number: u64, blocks: &[LargeBlock]) -> Result<Indexed, StoreError> {
-        let mut placed = Vec::with_capacity(blocks.len());
-        for block in blocks {
-            placed.push((block.id, self.append(&block.bytes)?, &block.outline));
-        }
-        placed.sort_unstable_by_key(|(id, ..)| *id);
-        let (mut outlines, mut index, mut entries) = (Vec::new(), Vec::new(), Vec::new());
-        for (id, span, outline) in placed {
-            let outline_len = short(outline.len() as u64)?;
-            outlines.extend_from_slice(outline);
-            index.put_i64(id.first.main.0);
-            index.put_u32(id.first.sub);
-            index.put_u64(id.sequence);
-            [span.offset, span.len, outline_len]
-                .into_iter()
-                .for_each(|number| index.put_u32(number));
-            entries.push(Entry { id, span, outline_len });
-        }
-        let outlines = Section { span: self.append(&outlines)?, crc: crc32c(&outlines) };
-        let index = Section { span: self.append(&index)?, crc: crc32c(&index) };
-        self.flush()?;
-        let (handle, is_damaged) = (self.handle, AtomicBool::new(false));
-        let file = Arc::new(ValueFile { number, handle, outlines, index, is_damaged });
-        Ok(Indexed { file, dead: Dead(vec![0; entries.len().div_ceil(8)]), entries })
-    }
-
-    fn append(&mut self, bytes: &[u8]) -> Result<Span, StoreError> {
-        if self.buffer.len() >= self.sync_bytes {
-            self.flush()?;
-        }
-        let offset = short(self.written + self.buffer.len() as u64)?;
-        self.buffer.extend_from_slice(bytes);
-        Ok(Span { offset, len: short(bytes.len() as u64)? })
-    }
-
-    fn flush(&mut self) -> Result<(), StoreError> {
-        self.handle.write_all_at(&self.buffer, self.written).map_err(refused)?;
-        self.written += self.buffer.len() as u64;
-        self.buffer.clear();
-        if active(Mutant::ValueFileUnsynced) {
-            return Ok(());
-        }
-        self.handle.sync_data().map_err(failed)
-    }
-}
-
-/// The limits on requests and on changes without a checkpoint keep a file far below 4 GiB.
-fn short(bytes: u64) -> Result<u32, StoreError> {
-    u32::try_from(bytes)
-        .map_err(|_| StoreError::Failed("a file of values exceeds 4 GiB".to_owned()))
-}
-
-fn decode_row(row: &[u8]) -> Option<(Section, Section, Dead)> {
-    let mut rest = row.strip_prefix(&[VERSION])?;
-    let mut section = || {
-        let span = Span { offset: rest.try_get_u32().ok()?, len: rest.try_get_u32().ok()? };
-        Some(Section { span, crc: rest.try_get_u32().ok()? })
-    };
-    let (outlines, index) = (section()?, section()?);
-    let entries = index.span.len as usize / ENTRY_BYTES;
-    (rest.len() == entries.div_ceil(8)).then(|| (outlines, index, Dead(rest.to_vec())))
+pub(super) fn is_shard(number: u64) -> bool {
+    number & SHARD != 0
 }
 
 pub(super) fn path(number: u64) -> PathBuf {
-    Path::new(FOLDER).join(number.to_string())
-}
-
-/// The number in the id of a row.
-pub(super) fn number_of(id: &[u8]) -> Result<u64, StoreError> {
-    let unknown = |_| StoreError::Corrupt("unknown name of a file of values".to_owned());
-    id.try_into().map(u64::from_be_bytes).map_err(unknown)
+    match is_shard(number) {
+        true => Path::new(SHARDS).join((number ^ SHARD).to_string()).join("db"),
+        false => Path::new(FOLDER).join(number.to_string()),
+    }
 }
 
 /// The numbers of all files in the directory, whether a row names them or not.
 pub(super) fn numbers(disk: &dyn Disk) -> Result<Vec<u64>, StoreError> {
-    match disk.list(Path::new(FOLDER)) {
-        Ok(names) => Ok(names.iter().filter_map(|name| name.parse().ok()).collect()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(failed(error)),
+    let mut numbers = Vec::new();
+    for (folder, bit) in [(FOLDER, 0), (SHARDS, SHARD)] {
+        let names = match disk.list(Path::new(folder)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            names => names.map_err(failed)?,
+        };
+        numbers.extend(names.iter().filter_map(|name| Some(name.parse::<u64>().ok()? | bit)));
     }
+    Ok(numbers)
 }
 
 pub(super) fn corrupt(number: u64, what: &str) -> StoreError {
@@ -353,10 +358,8 @@ pub(super) fn corrupt(number: u64, what: &str) -> StoreError {
 }
 
 fn unreadable(number: u64, error: &io::Error) -> StoreError {
-    StoreError::Failed(format!("cannot read file {}: {error}", path(number).display()))
-}
-
-/// The error of a write. Unlike a sync, it may be tried again once there is free space.
-fn refused(error: io::Error) -> StoreError {
-    if is_full(&error) { StoreError::NoSpace } else { failed(error) }
+    match error.kind() {
+        io::ErrorKind::NotFound => corrupt(number, "is missing"),
+        _ => StoreError::Failed(format!("cannot read file {}: {error}", path(number).display())),
+    }
 }

@@ -1,4 +1,4 @@
-//! Upkeep of the files: merges them, moves large blocks out of the inner store, and deletes files without a row.
+//! Upkeep of the files: merges them, moves blocks out of the inner store, and deletes files without a row.
 //!
 //! A file is copied for its garbage only if a fixed share of it is dead, so the cost of freeing a byte does not depend on
 //! the size of the store. Small files are merged with their like, so that neighbouring keys come to lie together.
@@ -10,12 +10,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kvd_core::checkpoint::{BlockId, CheckpointStore as _, StoreError};
-use kvd_core::mvcc::LargeBlock;
+use kvd_core::codec::Format;
+use kvd_core::mvcc::OutlinedBlock;
 
-use super::catalog::Named;
 use super::{SplitStore, failed, file};
 use crate::fs::OpenMode;
-use crate::space::Plan;
+use crate::space::{Plan, stored};
 
 /// Number of small files of about the same size that are merged. A value is copied once for each such factor by which
 /// its file grows.
@@ -31,42 +31,79 @@ pub struct Effort {
     pub plan: Plan,
     /// The most bytes of a copy.
     pub room_bytes: u64,
-    /// A part is copied if one in so many of its bytes is dead.
+    /// A file is copied if one in so many of its bytes is dead.
     pub dead_one_in: u64,
+    /// Garbage counts only in files below this [number](SplitStore::next_number), so that the work has an end.
+    pub files_below: u64,
+    /// Whether there is room for copies that free nothing, and may take more space than their originals.
+    pub may_grow: bool,
 }
 
 impl Effort {
     /// For a large volume. Freeing a byte copies at most three.
-    pub const USUAL: Self = Self { plan: Plan::AMPLE, room_bytes: u64::MAX, dead_one_in: 4 };
+    pub const USUAL: Self = Self {
+        plan: Plan::AMPLE,
+        room_bytes: u64::MAX,
+        dead_one_in: 4,
+        files_below: u64::MAX,
+        may_grow: true,
+    };
+}
 
-    /// Whether no dead byte may stay, because it may be part of a secret.
-    #[must_use]
-    pub fn is_complete(self) -> bool {
-        self.dead_one_in == u64::MAX
-    }
-
-    /// Whether a part with so many bytes, in all and alive, has enough garbage.
-    #[must_use]
-    pub fn is_sparse(self, bytes: u64, live_bytes: u64) -> bool {
-        self.dead_one_in.saturating_mul(bytes.saturating_sub(live_bytes)) >= bytes
-    }
+/// The result of [`SplitStore::merge`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Merged {
+    /// No copy is worth it.
+    #[default]
+    Nothing,
+    /// A file waits for the next commit.
+    Staged,
+    /// The state must first pack the blocks of these files anew that [`SplitStore::needs_packing`] names, because only
+    /// it can leave out single records.
+    Pack(Vec<u64>),
 }
 
 impl SplitStore {
-    /// Writes one merged file, if that is worth it. Returns whether one waits for the next commit.
-    pub fn merge(&self, effort: Effort) -> Result<bool, StoreError> {
+    /// The number of the next file.
+    pub fn next_number(&self) -> u64 {
+        self.next_number.load(Ordering::Relaxed)
+    }
+
+    /// Writes one merged file, if that is worth it.
+    pub fn merge(&self, effort: Effort) -> Result<Merged, StoreError> {
         if self.catalog().staged.is_some() {
-            return Ok(true);
+            return Ok(Merged::Staged);
         }
-        let ids = self.blocks_to_merge(effort);
+        let (sizes, inside_bytes) = (self.sizes(), self.catalog().inside_bytes());
+        let is_crowded = inside_bytes > (self.options.plan)().newest_bytes() / 2;
+        let converts = effort.may_grow
+            && (is_crowded || sizes.iter().any(|file| file.is_outdated))
+            && (self.options.raise)(Format::Sixth)? >= Format::Sixth;
+        let ids = match choose(sizes, effort, converts)? {
+            Choice::Pack(files) => return Ok(Merged::Pack(files)),
+            Choice::Copy(files) => {
+                let places = &self.catalog().places;
+                places.iter().filter(|it| files.contains(&it.1.file)).map(|it| *it.0).collect()
+            }
+            Choice::None if converts && is_crowded => {
+                fitting(self.catalog().inside.iter().map(|(id, it)| (*id, it.bytes)), effort)
+            }
+            Choice::None => return Ok(Merged::Nothing),
+        };
         let merged = match self.read_whole(&ids).and_then(|blocks| self.write(blocks)) {
             Err(StoreError::Corrupt(_)) => self.write(self.read_intact(&ids)?),
             merged => merged,
         };
-        let Some(merged) = merged? else { return Ok(false) };
+        let Some(merged) = merged? else { return Ok(Merged::Nothing) };
         let _writer = self.writer();
         self.catalog_mut().staged = Some(merged);
-        Ok(true)
+        Ok(Merged::Staged)
+    }
+
+    /// See [`Merged::Pack`].
+    pub fn needs_packing(&self, id: BlockId, files: &[u64]) -> bool {
+        let place = self.catalog().places.get(&id).copied().filter(|it| files.contains(&it.file));
+        place.is_some_and(|place| place.small_records > 0 || file::is_shard(place.file))
     }
 
     /// Deletes a part of a file that is no longer needed. Returns whether there was one.
@@ -89,7 +126,13 @@ impl SplitStore {
         match shorten() {
             Ok(1..) => {}
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-            _ => drop(self.catalog_mut().unnamed.remove(&number)),
+            _ => {
+                if let Some(folder) = path.parent().filter(|_| file::is_shard(number)) {
+                    // Files of other programs may keep it.
+                    let _removed = disk.remove_dir_all(folder);
+                }
+                self.catalog_mut().unnamed.remove(&number);
+            }
         }
         Ok(true)
     }
@@ -105,7 +148,7 @@ impl SplitStore {
         let mut blocks = Vec::new();
         for &id in ids {
             match self.block(id) {
-                Ok(Some(block)) if LargeBlock::read(id, block.clone()).is_ok() => {
+                Ok(Some(block)) if OutlinedBlock::read(id, block.clone()).is_ok() => {
                     blocks.push((id, block));
                 }
                 Ok(None) => {}
@@ -118,51 +161,64 @@ impl SplitStore {
         Ok(blocks)
     }
 
-    fn blocks_to_merge(&self, effort: Effort) -> Vec<BlockId> {
-        let catalog = self.catalog();
-        // Outlines can take nearly as much space as blocks that compress well, so they count in proportion.
-        let sizes = catalog.files.iter().map(|(number, Named { file, live_bytes, .. })| Size {
-            number: *number,
-            bytes: file.bytes(),
-            live: file.bytes() * live_bytes / file.block_bytes().max(1),
-            is_damaged: file.is_damaged(),
+    fn sizes(&self) -> Vec<Size> {
+        let files = &self.catalog().files;
+        let sizes = files.iter().map(|(&number, named)| Size {
+            number,
+            bytes: named.bytes,
+            live: named.live_bytes,
+            is_damaged: named.file.is_damaged(),
+            is_outdated: named.file.is_outdated(),
+            // A shard would not fit into memory.
+            needs_packing: named.marked_blocks > 0 || file::is_shard(number),
         });
-        let chosen = choose(sizes.collect(), effort);
-        if !chosen.is_empty() {
-            return catalog.blocks_in(&chosen);
-        }
-        let inside = catalog.inside.iter().map(|(id, bytes)| (*id, *bytes));
-        if self.converts.load(Ordering::Relaxed) { fitting(inside, effort) } else { Vec::new() }
+        sizes.collect()
     }
 }
 
 /// The bytes of a file, and of its live part.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Size {
     number: u64,
     bytes: u64,
     live: u64,
     is_damaged: bool,
+    is_outdated: bool,
+    needs_packing: bool,
 }
 
-/// The files to merge next.
-fn choose(mut files: Vec<Size>, effort: Effort) -> Vec<u64> {
+#[derive(Debug, PartialEq, Eq)]
+enum Choice {
+    None,
+    Copy(Vec<u64>),
+    Pack(Vec<u64>),
+}
+
+/// The files to rewrite next.
+fn choose(mut files: Vec<Size>, effort: Effort, converts: bool) -> Result<Choice, StoreError> {
     // If space is short, the cheapest copies make room for the others.
     files.sort_by_key(|file| file.live);
-    let sparse = files.iter().filter(|it| it.is_damaged || effort.is_sparse(it.bytes, it.live));
-    let sparse = fitting(sparse.map(|file| (file.number, file.live)), effort);
-    if !sparse.is_empty() {
-        return sparse;
+    let is_due = |it: &&Size| {
+        let is_sparse = effort.dead_one_in.saturating_mul(it.bytes - it.live) >= it.bytes;
+        let is_old = it.number < effort.files_below || file::is_shard(it.number);
+        it.is_damaged || is_sparse && is_old || converts && it.is_outdated
+    };
+    if let Some(&Size { needs_packing, .. }) = files.iter().find(is_due) {
+        let alike = files.iter().filter(is_due).filter(|it| it.needs_packing == needs_packing);
+        return match fitting(alike.map(|file| (file.number, file.live)), effort) {
+            due if due.is_empty() => Err(StoreError::NoSpace),
+            due => Ok(if needs_packing { Choice::Pack(due) } else { Choice::Copy(due) }),
+        };
     }
     // A full checkpoint of values that do not compress has more, and is never copied for its size.
     let small_bytes = effort.plan.value_file_bytes() / FAN_IN;
     let mut classes: BTreeMap<u32, Vec<(u64, u64)>> = BTreeMap::new();
-    for file in files.iter().filter(|file| file.live < small_bytes) {
+    for file in files.iter().filter(|it| it.bytes < small_bytes && !file::is_shard(it.number)) {
         let class = (small_bytes / file.live.max(1)).ilog(FAN_IN);
-        classes.entry(class).or_default().push((file.number, file.live));
+        classes.entry(class).or_default().push((file.number, file.bytes));
     }
     let mut merges = classes.into_values().rev().map(|class| fitting(class, effort));
-    merges.find(|merge| merge.len() as u64 >= FAN_IN).unwrap_or_default()
+    Ok(merges.find(|merge| merge.len() as u64 >= FAN_IN).map_or(Choice::None, Choice::Copy))
 }
 
 /// The first of these items, each with its bytes, that fit into one file and into the free space.
@@ -170,7 +226,7 @@ fn fitting<T>(items: impl IntoIterator<Item = (T, u64)>, effort: Effort) -> Vec<
     let mut sum = 0;
     let fits = |(_, bytes): &(T, u64)| {
         sum += bytes;
-        sum <= effort.room_bytes && (sum <= effort.plan.value_file_bytes() || sum == *bytes)
+        stored(sum) <= effort.room_bytes && (sum <= effort.plan.value_file_bytes() || sum == *bytes)
     };
     items.into_iter().take_while(fits).map(|(item, _)| item).collect()
 }
@@ -185,12 +241,13 @@ mod tests {
             number,
             bytes: bytes << 10,
             live: live << 10,
-            is_damaged: false,
+            ..Size::default()
         };
-        choose(
-            (0..).zip(files).map(size).collect(),
-            Effort { room_bytes: room_kib << 10, ..Effort::USUAL },
-        )
+        let effort = Effort { room_bytes: room_kib << 10, ..Effort::USUAL };
+        match choose((0..).zip(files).map(size).collect(), effort, false).unwrap() {
+            Choice::Copy(files) | Choice::Pack(files) => files,
+            Choice::None => Vec::new(),
+        }
     }
 
     #[test]

@@ -11,5 +11,5 @@ mod store_damage;
 mod store_datadir;
 mod store_life;
 mod store_memory;
+mod store_mirror;
 mod store_rewrite;
-mod store_shards;

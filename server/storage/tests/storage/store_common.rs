@@ -2,25 +2,23 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
-use kvd_storage::sled_store::{OpenError, SledStore, StoreOptions};
+use kvd_storage::sled_store::{MirroredStore, OpenError, SledStore, StoreOptions};
 use kvd_storage::space::Plan;
 
 /// Options that never pause and never run out of space.
 pub(crate) fn options() -> StoreOptions {
-    StoreOptions {
-        cache_bytes: 16 << 20,
-        flushed: Arc::new(|_| {}),
-        rest: Arc::new(|_| {}),
-        room: Arc::new(|_| true),
-        plan: Arc::new(|| Plan::AMPLE),
-    }
+    StoreOptions::for_tests(Plan::AMPLE)
 }
 
 /// Opens a store without pauses.
 pub(crate) fn open(dir: &Path) -> Result<SledStore, OpenError> {
     SledStore::open(dir, options())
+}
+
+/// The same with its mirror, as a member does.
+pub(crate) fn open_mirrored(dir: &Path) -> Result<MirroredStore, OpenError> {
+    MirroredStore::open_and_read(dir, options(), Ok)
 }
 
 /// Copies a directory, which gives the state that a killed process leaves.

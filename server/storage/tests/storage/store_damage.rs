@@ -4,15 +4,14 @@
 use std::fs;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use kvd_core::checkpoint::conformance::{Content, checkpoint, content};
 use kvd_core::checkpoint::{CheckpointStore, StoreError, Table};
 use kvd_kit::settings;
-use kvd_storage::sled_store::{SledStore, is_opening};
+use kvd_storage::sled_store::is_opening;
 use tempfile::TempDir;
 
-use crate::store_common::{copy, open, options};
+use crate::store_common::{copy, open};
 
 /// Number of bits to flip in each long file; in short files, every byte is tried.
 const FLIPS: usize = 4000;
@@ -50,29 +49,9 @@ fn image(folder: &Path, end: End) -> (PathBuf, Content) {
     (image, content)
 }
 
-/// The first reader of the content.
-#[derive(Clone, Copy, Debug)]
-enum Reader {
-    /// The store itself, which verifies it.
-    Proof,
-    /// A visitor while the store is opened.
-    Visitor,
-}
-
 /// Opens a damaged copy. Returns whether it opened.
-fn examine(dir: &Path, expected: &Content, reader: Reader, what: &str) -> bool {
-    let open = || match reader {
-        Reader::Proof => open(dir),
-        Reader::Visitor => SledStore::open_and_read(dir, options(), |store| {
-            let read = content(&*store)?;
-            Ok((store, read))
-        })
-        .map(|(store, read)| {
-            assert_eq!(&read, expected, "{what}: silently other content");
-            Arc::into_inner(store).expect("nobody else has it")
-        }),
-    };
-    let opened = panic::catch_unwind(AssertUnwindSafe(open)).expect("opening never panics");
+fn examine(dir: &Path, expected: &Content, what: &str) -> bool {
+    let opened = panic::catch_unwind(AssertUnwindSafe(|| open(dir))).expect("opening never panics");
     let Ok(store) = opened else {
         return false;
     };
@@ -131,7 +110,7 @@ fn damage_everywhere(
     let (image, expected) = image(folder.path(), end);
     let sound = folder.path().join("sound");
     copy(&image, &sound);
-    assert!(examine(&sound, &expected, Reader::Proof, "undamaged"), "the image itself is sound");
+    assert!(examine(&sound, &expected, "undamaged"), "the image itself is sound");
     let (mut sound, mut refused) = (0, 0);
     for file in files(&image) {
         let bytes = fs::read(&file).unwrap();
@@ -142,8 +121,7 @@ fn damage_everywhere(
             let target = dir.join(file.file_name().unwrap());
             fs::write(&target, damage(&bytes, place)).unwrap();
             let what = format!("{name} at byte {place} of {}", file.display());
-            let reader = if place % 2 == 0 { Reader::Proof } else { Reader::Visitor };
-            if examine(&dir, &expected, reader, &what) { sound += 1 } else { refused += 1 }
+            if examine(&dir, &expected, &what) { sound += 1 } else { refused += 1 }
         }
     }
     eprintln!("{name}, {end:?}: {sound} opened with all content, {refused} refused");

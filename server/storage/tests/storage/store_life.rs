@@ -11,30 +11,18 @@ use std::thread;
 use bytes::Bytes;
 use kvd_core::checkpoint::conformance::{Content, block_id, checkpoint, content};
 use kvd_core::checkpoint::{CheckpointStore, StoreError, Table};
+use kvd_core::codec::Format;
 use kvd_storage::receive::Receiver;
 use kvd_storage::sled_store::{OpenError, SledStore, StoreOptions, is_opening, set_aside};
 
-use crate::store_common::{copy, open, options};
+use crate::store_common::{copy, open, open_mirrored, options};
 
 fn broken(dir: &Path) -> String {
-    match open(dir) {
+    match open_mirrored(dir) {
         Err(OpenError::Broken { reason }) => reason,
         Err(error) => panic!("{error}"),
         Ok(_) => panic!("{} opened", dir.display()),
     }
-}
-
-#[test]
-fn a_block_is_written_about_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = open(&folder.path().join("state-1")).unwrap();
-    let mut draft = checkpoint(1).blocks(1000);
-    for first in 0..1000 {
-        draft = draft.block(first, vec![0; 4500]);
-    }
-    store.commit(&draft.build()).unwrap();
-    let times = store.size_bytes().unwrap() as f64 / 4_500_000.0;
-    assert!(times < 2.0, "{times} times its size is written");
 }
 
 #[test]
@@ -64,7 +52,7 @@ fn five_attempts_that_never_ended_make_a_directory_broken() {
     assert!(!dir.join("OPENING").exists(), "an attempt that ended well leaves no marker");
 
     fs::write(dir.join("OPENING"), "4\n").unwrap();
-    let store = open(&dir).unwrap();
+    let store = open_mirrored(&dir).unwrap();
     assert_eq!(content(&store).unwrap(), before, "a few attempts may die for other reasons");
     drop(store);
     fs::write(dir.join("OPENING"), "5\n").unwrap();
@@ -115,9 +103,10 @@ fn blob_files_are_never_served() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().join("state-1");
     drop(open(&dir).unwrap());
-    fs::create_dir_all(dir.join("blobs")).unwrap();
+    fs::create_dir_all(dir.join("blobs/.snapshot")).unwrap();
+    drop(open(&dir).expect("the files of other programs are no damage"));
     fs::write(dir.join("blobs/1"), "x").unwrap();
-    broken(&dir);
+    assert!(matches!(open(&dir), Err(OpenError::Broken { .. })));
 }
 
 #[test]
@@ -260,17 +249,15 @@ fn readers_see_whole_checkpoints_while_one_is_written() {
     });
 }
 
-fn receive(store: SledStore) -> Result<Receiver, StoreError> {
-    Receiver::new(store, Arc::new(|| Ok(false)))
-}
-
 #[test]
 fn a_received_snapshot_counts_when_it_is_whole() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().join("state-2");
     let meta = checkpoint(9).blocks(300).rows(2).build().meta;
     let fill = |dir: &Path, blocks: i64| {
-        let mut receiver = receive(open(dir).unwrap()).unwrap();
+        // Beside an older release, all blocks go to sled.
+        let options = StoreOptions { raise: Arc::new(|_| Ok(Format::Fifth)), ..options() };
+        let mut receiver = Receiver::new(SledStore::open(dir, options).unwrap()).unwrap();
         for main in 0..blocks {
             receiver.put_block(block_id(main, 4), &Bytes::from(vec![7; 9000])).unwrap();
         }
@@ -287,7 +274,7 @@ fn a_received_snapshot_counts_when_it_is_whole() {
     let store = open(&killed).unwrap();
     assert_eq!(content(&store).unwrap(), received);
     store.commit(&checkpoint(10).blocks(300).rows(1).delete(Table::Lease, "7").build()).unwrap();
-    assert!(receive(store).is_err(), "only an empty store takes a snapshot");
+    assert!(Receiver::new(store).is_err(), "only an empty store takes a snapshot");
 
     let short = fill(&folder.path().join("short"), 299).finish(meta.clone());
     assert!(matches!(short, Err(StoreError::Corrupt(_))));
@@ -295,7 +282,7 @@ fn a_received_snapshot_counts_when_it_is_whole() {
     let again = twice.put_block(block_id(5, 4), &Bytes::from("again"));
     assert!(matches!(again, Err(StoreError::Corrupt(_))));
     let mut later = fill(&folder.path().join("later"), 299);
-    later.put_block(block_id(5, 10), &Bytes::from("of a later checkpoint")).unwrap();
+    later.put_block(block_id(299, 10), &Bytes::from("of a later checkpoint")).unwrap();
     assert!(matches!(later.finish(meta), Err(StoreError::Corrupt(_))));
 
     let dropped = folder.path().join("dropped");
@@ -341,7 +328,7 @@ fn rows_with_ids_of_any_length_are_stored() {
     let expected = [(a, "old"), (b, "old"), (c, "new")].map(|(id, row)| (id, Bytes::from(row)));
     assert!(rows(&store) == expected);
 
-    let mut receiver = receive(open(&folder.path().join("state-2")).unwrap()).unwrap();
+    let mut receiver = Receiver::new(open(&folder.path().join("state-2")).unwrap()).unwrap();
     expected.iter().for_each(|(id, row)| receiver.put_row(Table::Auth, id, row).unwrap());
     assert!(rows(&receiver.finish(second.meta).unwrap()) == expected);
 }

@@ -120,7 +120,7 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
     ("uploads-left-behind", BACKUPS, "an interrupted upload was left behind"),
     ("value-file-deleted-early", VALUES, "is missing"),
     ("value-file-name-unsynced", VALUES, "is missing"),
-    ("value-file-unsynced", VALUES, "is cut off"),
+    ("value-file-unsynced", VALUES, "it reads: Damaged("),
     ("wrong-copy-taken", Scene("values::a_copy_with_another_hash_is_refused"), "a wrong copy was taken"),
     ("wrong-entry-taken", Scene("holes::an_entry_of_another_leader_fills_no_hole"), "a wrong entry was taken"),
 ];

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 
 use super::{History, ReadError};
-use crate::checkpoint::BlockId;
+use crate::checkpoint::{BlockId, StoreError};
 use crate::ids::ChangeId;
-use crate::mvcc::block::Block;
+use crate::mvcc::block::{Block, Recovered};
 use crate::mvcc::record::Record;
 use crate::outcome::Fatal;
 
@@ -21,8 +21,8 @@ pub(crate) struct DamagedBlock {
     pub(crate) changes: Range<ChangeId>,
     /// The live hash of its only record; zero if it has several.
     pub(crate) hash: u64,
-    /// Its records, if the cache still has them.
-    pub(crate) cached: Vec<Record>,
+    /// The records that the cache still has, or that the damage has spared.
+    pub(crate) intact: Vec<Record>,
     origin: Arc<()>,
 }
 
@@ -47,7 +47,13 @@ impl History {
         for id in noted {
             match self.describe(id).map(|block| (block, self.read_stored(&[id]))) {
                 Some((_, Err(ReadError::Fatal(fatal)))) => return Err(fatal),
-                Some((block, Err(_))) => blocks.push(block),
+                Some((mut block, Err(_))) => {
+                    let remains = self.store.remains(id).map_err(StoreError::into_fatal)?;
+                    if let Some((outline, damaged)) = remains {
+                        block.intact.extend(Recovered::decode(id, outline)?.intact_puts(&damaged));
+                    }
+                    blocks.push(block);
+                }
                 _ => drop(self.damaged().remove(&id)),
             }
             if blocks.len() == count {
@@ -64,9 +70,9 @@ impl History {
         let next = slots.get(at + 1).map(|next| next.id.first);
         let next = next.or_else(|| Some(parts.open.first()?.change));
         let end = next.unwrap_or(ChangeId { sub: parts.newest.sub + 1, ..parts.newest });
-        let cached = self.cache().get(id).map_or_else(Vec::new, |block| block.records().to_vec());
+        let intact = self.cache().get(id).map_or_else(Vec::new, |block| block.records().to_vec());
         let (changes, hash, origin) = (id.first..end, slots[at].hash, Arc::clone(&self.origin));
-        (!slots[at].is_dead()).then_some(DamagedBlock { id, changes, hash, cached, origin })
+        (!slots[at].is_dead()).then_some(DamagedBlock { id, changes, hash, intact, origin })
     }
 
     /// Replaces a block by these records, each with its place in it, unless it has died or was replaced meanwhile.

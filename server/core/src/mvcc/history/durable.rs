@@ -8,7 +8,7 @@ use crate::checkpoint::{BlockBytes, BlockId, Table};
 use crate::codec::{encode_change_key, encode_marks};
 use crate::compression::Dictionaries;
 use crate::ids::ChangeId;
-use crate::mvcc::block::{Outline, Recovered};
+use crate::mvcc::block::Recovered;
 use crate::outcome::Fatal;
 
 /// The part of a checkpoint that contains history.
@@ -129,31 +129,24 @@ impl History {
         if last >= Some(id.first) {
             return Err(Fatal::Store(format!("block {} is out of order", id.first)));
         }
-        let mut slot = match block {
-            Recovered::Plain(block) => {
-                self.cache().insert_before(id, block, later);
-                Slot::plain(id, block.records().len()).with_hash_of(block.records())
-            }
-            Recovered::Outline(Outline { compressed: None, .. }) => Slot::plain(id, 1),
-            Recovered::Outline(Outline {
-                plain_bytes,
-                compressed: Some((bytes, dictionary)),
-                ..
-            }) => {
+        if let Some(plain) = &block.plain {
+            self.cache().insert_before(id, plain, later);
+        }
+        let mut slot = Slot::plain(id, block.summaries.len());
+        if let [only] = &block.summaries[..] {
+            if let Some((bytes, dictionary)) = block.compressed {
                 if dictionary.is_some_and(|it| !parts.dictionaries.known.contains(it)) {
                     return Err(Fatal::Store(format!("block {} lacks its dictionary", id.first)));
                 }
-                Slot::compressed(id, *plain_bytes, *bytes, *dictionary)
+                slot = Slot::compressed(id, only.plain_bytes, bytes, dictionary);
             }
-        };
-        if let Recovered::Outline(outline) = block {
-            slot.hash = outline.live_hash;
+            slot.hash = only.put.map_or(0, |put| put.row_hash);
         }
         let marked = 16 - dead.leading_zeros();
         if marked > u32::from(slot.records) {
             return Err(Fatal::Store(format!("marks of block {} exceed it", id.first)));
         }
-        parts.newest = block.summaries().last().map_or(id.first, |it| it.record.change);
+        parts.newest = block.summaries.last().map_or(id.first, |it| it.change);
         slot.has_row = dead != 0;
         parts.directory.push(slot.with_dead(dead));
         Ok(())

@@ -68,11 +68,6 @@ impl Sparse {
 }
 
 impl History {
-    /// Visits all blocks with live records.
-    pub(crate) fn each_block(&self, visit: &mut dyn FnMut(BlockUse)) {
-        self.slots_after(None).filter_map(|slot| BlockUse::of(&slot)).for_each(visit);
-    }
-
     fn slots_after(&self, mut after: Option<ChangeId>) -> impl Iterator<Item = Slot> {
         let pages = std::iter::from_fn(move || {
             let page = self.parts().page_after(after);

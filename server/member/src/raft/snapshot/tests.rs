@@ -58,7 +58,7 @@ impl Stores for Busy {
         self.stores.live()
     }
 
-    fn sled(&self) -> Option<Arc<kvd_storage::sled_store::ShardedStore>> {
+    fn sled(&self) -> Option<Arc<kvd_storage::sled_store::MirroredStore>> {
         self.stores.sled()
     }
 
@@ -66,7 +66,7 @@ impl Stores for Busy {
         Ok(())
     }
 
-    fn allow_shards(&self) {}
+    fn allow_newest_format(&self, _is_allowed: bool) {}
 
     fn supersede(&self) -> Result<(), StoreError> {
         self.stores.supersede()

@@ -1,6 +1,5 @@
 //! Decides which part of the store is worth a copy. Does no I/O.
 
-use kvd_storage::sled_store::ShardUse;
 use kvd_storage::space::{Plan, Room, stored};
 use kvd_storage::split_store::Effort;
 
@@ -16,18 +15,13 @@ pub(super) fn effort(room: Room, is_asked: bool) -> Effort {
         (false, true) => u64::MAX,
         (false, false) => RECLAIM_DEAD_ONE_IN,
     };
-    Effort { plan: room.plan, room_bytes, dead_one_in }
-}
-
-/// The shards with damage or enough garbage, the cheapest to empty first.
-pub(super) fn sparse_shards(mut shards: Vec<ShardUse>, effort: Effort) -> Vec<ShardUse> {
-    shards.retain(|shard| {
-        let is_negligible = shard.bytes - shard.live_bytes < effort.plan.negligible_bytes() / 4;
-        let is_negligible = is_negligible && !effort.is_complete();
-        shard.is_damaged || effort.is_sparse(shard.bytes, shard.live_bytes) && !is_negligible
-    });
-    shards.sort_by_key(|shard| shard.live_bytes * 1024 / shard.bytes);
-    shards
+    Effort {
+        plan: room.plan,
+        room_bytes,
+        dead_one_in,
+        files_below: u64::MAX,
+        may_grow: !room.is_short(),
+    }
 }
 
 /// Whether there is room for a copy of so many live bytes.
@@ -35,7 +29,7 @@ pub(super) fn fits(live_bytes: u64, effort: Effort) -> bool {
     stored(live_bytes) <= effort.room_bytes
 }
 
-/// Size of sled's first database, in bytes: the space it takes on disk, and its live records.
+/// Size of sled's file and its mirror, in bytes: the space they take on disk, and their live records.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Head {
     pub(super) taken: u64,
@@ -67,24 +61,6 @@ impl Head {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_emptiest_shard_goes_first() {
-        let shard = |(number, (bytes, live)): (u64, (u64, u64))| ShardUse {
-            number,
-            bytes: bytes << 20,
-            live_bytes: live << 20,
-            is_damaged: false,
-        };
-        let shards: Vec<_> =
-            (0..).zip([(100, 75), (100, 90), (100, 5), (100, 99)]).map(shard).collect();
-        let chosen = |dead_one_in| -> Vec<u64> {
-            let effort = Effort { dead_one_in, ..Effort::USUAL };
-            sparse_shards(shards.clone(), effort).iter().map(|it| it.number).collect()
-        };
-        assert_eq!(chosen(RECLAIM_DEAD_ONE_IN), [2, 0]);
-        assert_eq!(chosen(RECLAIM_THOROUGH_ONE_IN), [2, 0, 1]);
-    }
 
     #[test]
     fn what_cannot_be_had_smaller_is_left_as_it_is() {
