@@ -20,6 +20,7 @@ pub use sectors::SECTOR_BYTES;
 pub(crate) use sectors::is_unreadable;
 #[cfg(feature = "testing")]
 pub use sim::{BadSector, Lie, Operation, SimDisk};
+pub(crate) use volume::entries;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ pub trait Disk: Send + Sync {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes a folder and everything in it.
+    /// Removes a folder and everything in it, except for hidden files that cannot be removed.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Makes the names in a folder durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;

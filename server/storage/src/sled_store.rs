@@ -42,7 +42,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 pub(crate) use self::bulk::Bulk;
 use self::dead_ranges::DeadRanges;
-pub(crate) use self::device::holds_checkpoint;
+pub(crate) use self::device::{holds_checkpoint, remove_at_once};
 use self::keys::Name;
 use self::meta::Covered;
 pub use self::mirrored::MirroredStore;

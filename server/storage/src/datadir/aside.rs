@@ -10,7 +10,7 @@ use super::files::remove_file;
 use super::texts::parse_current;
 use super::{CURRENT, DataDir, DataDirError, MEMBER, number_of};
 use crate::sled_store;
-use crate::split_store::SUSPECT;
+use crate::split_store::{FOLDER, SHARDS, SUSPECT};
 
 /// An empty file that says that a quorum of other members has newer states, and that the disk has no room for two.
 const SUPERSEDED: &str = "SUPERSEDED";
@@ -32,13 +32,11 @@ impl DataDir {
         };
         let remove = || {
             // The large parts go first, while the mark is still there.
-            for entry in fs::read_dir(&path)? {
-                let entry = entry?;
-                if entry.file_type()?.is_dir() {
-                    fs::remove_dir_all(entry.path())?;
-                }
-            }
-            fs::remove_dir_all(&path)?;
+            let parts = [path.join(FOLDER), path.join(SHARDS), path.clone()];
+            parts
+                .iter()
+                .filter(|it| it.exists())
+                .try_for_each(|it| sled_store::remove_at_once(it))?;
             self.disk.sync_dir(Path::new(MEMBER))
         };
         remove().map(|()| true).map_err(|error| self.io_error(error))

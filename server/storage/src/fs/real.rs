@@ -108,7 +108,12 @@ impl Disk for RealDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        remove_dir_all(self.root.join(path))
+        let folder = self.root.join(path);
+        remove_dir_all(&folder).or_else(|_| {
+            // A filer's `.snapshot` and the `.nfs…` of an open file cannot be deleted, and keep their folder.
+            let own = Vec::from_iter(volume::entries(&folder, folder.metadata()?.dev()));
+            own.iter().filter(|(_, it)| !it.is_dir()).try_for_each(|(file, _)| remove_file(file))
+        })
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {

@@ -54,7 +54,7 @@ pub(super) fn used_bytes(folder: &Path) -> io::Result<u64> {
 
 /// Everything below a folder that is on this device. Files may vanish meanwhile, and a volume's own folders, such as
 /// `lost+found`, may be closed to this user. A filer shows old copies in hidden folders.
-pub(super) fn entries(folder: &Path, device: u64) -> impl Iterator<Item = (PathBuf, Metadata)> {
+pub(crate) fn entries(folder: &Path, device: u64) -> impl Iterator<Item = (PathBuf, Metadata)> {
     let mut folders = vec![folder.to_owned()];
     let lists = std::iter::from_fn(move || {
         let entries = folders.pop()?.read_dir().into_iter().flatten().flatten();

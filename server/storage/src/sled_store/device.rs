@@ -21,7 +21,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::flips::{self, SEGMENT_BYTES};
 use super::pace::Pace;
 use super::{failed, refused};
-use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk};
+use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk, entries};
 
 pub(super) const COMMITTED: &str = "COMMITTED";
 const NEXT_COMMITTED: &str = "COMMITTED.tmp";
@@ -261,13 +261,13 @@ pub(super) fn let_go(file: &File, pace: &Pace) -> io::Result<()> {
 
 /// Deletes a folder in the same way.
 pub(super) fn remove(folder: &Path, pace: &Pace) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            remove(&entry.path(), pace)?;
-        } else {
-            let_go(&File::options().write(true).open(entry.path())?, pace)?;
-        }
+    for (path, _) in entries(folder, folder.metadata()?.dev()).filter(|(_, it)| it.is_file()) {
+        let_go(&File::options().write(true).open(path)?, pace)?;
     }
-    fs::remove_dir_all(folder)
+    remove_at_once(folder)
+}
+
+/// Deletes a folder without pauses.
+pub(crate) fn remove_at_once(folder: &Path) -> io::Result<()> {
+    RealDisk::new("").remove_dir_all(folder)
 }

@@ -76,7 +76,7 @@ impl MirroredStore {
             return Err(OpenError::NoSpace);
         }
         opening::attempt(dir, || {
-            [COPY, REBUILT].iter().for_each(|name| drop(fs::remove_dir_all(dir.join(name))));
+            [COPY, REBUILT].iter().for_each(|name| drop(device::remove_at_once(&dir.join(name))));
             let mirror = Mirror::find(dir).map_err(|error| io_error(dir, error))?;
             let sled = recover(dir, options, mirror.as_ref())?;
             Self::with(sled, mirror).and_then(read).map_err(|error| refused(dir, error))
@@ -195,7 +195,7 @@ impl MirroredStore {
         let Some(mirror) = writer.mirror.as_ref().filter(|_| is_damage) else { return Err(error) };
         let options = self.folder.pace.options.clone();
         let rebuilt = rebuild(self.dir(), options, mirror, &error).and_then(|it| self.replace(it));
-        let _deleted_later = fs::remove_dir_all(self.dir().join(REBUILT));
+        let _deleted_later = device::remove_at_once(&self.dir().join(REBUILT));
         rebuilt
     }
 
@@ -281,7 +281,7 @@ fn recover(
         }
     };
     let moved = other.and_then(|mut sled| move_to(&mut sled, dir).map(|()| sled).map_err(at));
-    let _deleted_later = fs::remove_dir_all(scratch);
+    let _deleted_later = device::remove_at_once(&scratch);
     moved
 }
 
