@@ -18,6 +18,14 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
                 "start the members that are down; `kvctl endpoint damage --cluster` names the keys",
             ));
         }
+        if damage.aside_bytes > 0.0 {
+            let mib = (damage.aside_bytes / f64::from(1 << 20)).ceil();
+            findings.push(advice(
+                format!("{} keeps a state that it has replaced ({mib} MiB)", name(row)),
+                "check that disk, and delete member/state-*.broken-* in its data directory; the member deletes it when it \
+                 needs the space",
+            ));
+        }
         if damage.repaired > 0.0 {
             findings.push(advice(
                 format!("{} has found damaged blocks on its disk ({})", name(row), damage.repaired),

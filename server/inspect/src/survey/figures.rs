@@ -102,13 +102,16 @@ pub struct Damage {
     pub repaired: f64,
     /// Values of which no copy is left.
     pub lost: f64,
+    /// Bytes of a state that was set aside.
+    pub aside_bytes: f64,
 }
 
 impl Damage {
     fn parse(text: &str) -> Self {
-        let [blocks, repaired, lost] = ["blocks", "repaired_blocks_total", "lost_values"]
-            .map(|name| value(text, &format!("kvd_damage_{name}")).unwrap_or(0.0));
-        Self { blocks, repaired, lost }
+        let [blocks, repaired, lost, aside_bytes] =
+            ["blocks", "repaired_blocks_total", "lost_values", "aside_bytes"]
+                .map(|name| value(text, &format!("kvd_damage_{name}")).unwrap_or(0.0));
+        Self { blocks, repaired, lost, aside_bytes }
     }
 }
 

@@ -40,6 +40,16 @@ pub trait Stores: Send + Sync {
     /// Deletes the stores that a failed start would have needed.
     fn note_running(&self) -> Result<(), StoreError>;
 
+    /// Bytes of the states that were set aside.
+    fn aside_bytes(&self) -> Result<u64, StoreError> {
+        Ok(0)
+    }
+
+    /// Deletes them.
+    fn remove_aside(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Writes the small files of the data directory again that were deleted.
     fn restore_deleted(&self) -> Result<(), StoreError> {
         Ok(())

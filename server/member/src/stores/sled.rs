@@ -179,6 +179,14 @@ impl Stores for SledStores {
         self.shared.data_dir().note_running().map_err(failed)
     }
 
+    fn aside_bytes(&self) -> Result<u64, StoreError> {
+        self.shared.data_dir().aside_bytes().map_err(failed)
+    }
+
+    fn remove_aside(&self) -> Result<(), StoreError> {
+        self.shared.data_dir().remove_aside().map_err(failed)
+    }
+
     fn restore_deleted(&self) -> Result<(), StoreError> {
         for file in self.shared.data_dir().restore_deleted().map_err(failed)? {
             tracing::warn!(file, "a deleted file was written again");

@@ -1,5 +1,6 @@
 //! The background tasks of a member. This file starts all of them, each with the handles that it uses.
 
+mod aside;
 mod checkpoints;
 mod compactor;
 mod comparison;
@@ -123,6 +124,7 @@ impl Tasks {
         self.upkeep("verdict", steward);
         self.upkeep("removal", Removal::new(handles).run());
         self.upkeep("readiness", Readiness::new(handles, requests).run());
+        self.upkeep("old state", aside::run(handles));
         self.upkeep("duties", Duties::new(handles, writer()).run());
         self.upkeep("state comparison", Comparison::new(handles, writer()).run());
 

@@ -106,6 +106,19 @@ impl DataDir {
         Ok(self.names()?.into_iter().filter_map(found).unzip())
     }
 
+    /// Bytes of the states that were set aside.
+    pub fn aside_bytes(&self) -> Result<u64, DataDirError> {
+        let aside = self.names()?.into_iter().filter(|name| is_aside(name));
+        Ok(aside.filter_map(|name| self.disk.used_bytes(&Path::new(MEMBER).join(name)).ok()).sum())
+    }
+
+    /// Deletes them. Only for a running member whose state a quorum has confirmed.
+    pub fn remove_aside(&self) -> Result<(), DataDirError> {
+        let mut aside = self.names()?.into_iter().filter(|name| is_aside(name));
+        let remove = |name| self.disk.remove_dir_all(&Path::new(MEMBER).join(name));
+        aside.try_for_each(remove).map_err(|error| self.io_error(error))
+    }
+
     /// Notes that the states that were set aside are never needed again.
     pub(super) fn reject_aside(&self) -> Result<(), DataDirError> {
         let aside = self.names()?.into_iter().filter(|name| is_aside(name));

@@ -35,7 +35,8 @@ pub(super) struct Knowledge {
 }
 
 impl Knowledge {
-    /// Whether a state may be deleted. The newest one that was set aside always stays, because it tells most.
+    /// Whether a state may be deleted. The newest one that was set aside tells most, so it stays until the member
+    /// needs its room.
     pub(super) fn may_delete(self, state: Found, all: &[Found]) -> bool {
         match state.kind {
             Kind::Rejected => newest_aside(all) > Some(state.number),

@@ -51,6 +51,8 @@ pub struct Meters {
     pub store_syncs: Histogram,
     /// Free bytes on the disk of the data.
     pub disk_free_bytes: Gauge,
+    /// Bytes of the states that were set aside.
+    pub aside_bytes: Gauge,
 }
 
 /// A histogram with etcd's buckets for disk operations, in seconds.
@@ -86,6 +88,7 @@ impl Meters {
             watches: WatchMeters { events: Counter::default(), lag_seconds: short_times() },
             store_syncs: disk_times(),
             disk_free_bytes: Gauge::default(),
+            aside_bytes: Gauge::default(),
         }
     }
 
@@ -103,6 +106,8 @@ impl Meters {
         registry.register("etcd_disk_backend_commit_duration_seconds", help, syncs);
         let help = "Free bytes of the disk of the data directory, or of the log's if it has fewer";
         registry.register("kvd_disk_free_bytes", help, self.disk_free_bytes.clone());
+        let help = "Bytes of a damaged state that was replaced, and is kept for examination";
+        registry.register("kvd_damage_aside_bytes", help, self.aside_bytes.clone());
     }
 }
 
