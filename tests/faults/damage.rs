@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use kvd_client::{Compare, Op, Txn};
 use kvd_kit::cluster::{Cluster, Program, memory_folder};
 use kvd_kit::{programs, wait};
 use kvd_tests::auth::{kvctl, run_all};
@@ -195,6 +196,51 @@ fn salvage_reports_a_history_that_a_forced_cluster_lacks() -> Result<()> {
     cluster.member(0).terminate()?;
     let (code, said) = salvage(&directories(&cluster), None)?;
     ensure!(code == Some(1) && said.contains("does not continue"), "{said}");
+    Ok(())
+}
+
+/// A killed member whose log compares the damaged `large1` with its own value or another, and then puts `large9`.
+fn with_comparison(is_equal: bool) -> Result<(Cluster, Caller)> {
+    let (mut cluster, caller) = stopped(1)?;
+    start_all(&mut cluster)?;
+    let value = caller.get("large1")?.context("the key is there")?.value;
+    // The member has cached the value.
+    flip_text(&directories(&cluster)[0], "<LARGE1>")?;
+    let compare = Compare::value("large1").equals(if is_equal { value } else { "other".into() });
+    let txn = Txn::new().when(compare).then(Op::put("large1", "new"));
+    caller.run(async |client| client.commit(txn).await)?;
+    (0..2).try_for_each(|_| caller.put("large9", "later").map(drop))?;
+    cluster.member(0).kill()?;
+    Ok((cluster, caller))
+}
+
+#[test]
+fn a_compared_value_is_a_copy_too() -> Result<()> {
+    let (mut cluster, caller) = with_comparison(true)?;
+    start_all(&mut cluster)?;
+    ensure!(
+        caller.get("large1")?.is_some_and(|it| it.value == "new")
+            && caller.get("large9")?.is_some()
+    );
+    Ok(())
+}
+
+#[test]
+fn an_entry_that_needs_a_lost_value_costs_no_later_write() -> Result<()> {
+    let (mut cluster, _) = with_comparison(false)?;
+    cluster.member(0).spawn()?;
+    let health = || kvd_tests::http::ask(&cluster.endpoints()[0], "GET", "/health", "");
+    wait::until("it says why it waits", || {
+        Ok(health().is_ok_and(|it| it.body.contains("--skip-entries")))
+    })?;
+    cluster.member(0).kill()?;
+    let (folder, mut arguments) = (memory_folder()?, directories(&cluster));
+    let (file, (_, said)) = (folder.path().join("salvaged.db"), salvage(&arguments, None)?);
+    ensure!(said.contains("--skip-entries keeps"), "{said}");
+    arguments.push("--skip-entries".into());
+    let (code, said) = salvage(&arguments, Some(&file))?;
+    ensure!(code == Some(1) && said.contains("which need a lost value"), "{said}");
+    assert_eq!(keys_in(&file)?, ["large0", "large2", "large9"]);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kvd_backup::Holding;
+use kvd_backup::{Holding, Missing};
 
 use super::snapshot::PartFile;
 use crate::command::{DryRun, Needs, Run};
@@ -17,7 +17,7 @@ use crate::output::{Columns, Format, OWN_FORMATS, Outcome};
 /// Read the data directories of stopped members, also broken ones, and write a snapshot from them
 ///
 /// It changes nothing in them. It shows what each one has, and lists what none of them has; the exit code is 0 only if
-/// that is nothing. Name a --wal-dir like a further directory. Copies of their small values need room beside --output, or
+/// that is nothing. Name a --wal-dir like a further directory. Copies of their tables need room beside --output, or
 /// else in TMPDIR.
 #[derive(Args)]
 #[command(after_help = "\
@@ -31,6 +31,10 @@ pub(crate) struct Salvage {
     /// Write a snapshot with all that can be read to this file, which must not exist
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Leave out log entries that are missing or need a lost value, and keep the later writes, whose revisions and
+    /// results may then differ
+    #[arg(long)]
+    skip_entries: bool,
 }
 
 impl Run for Salvage {
@@ -45,7 +49,8 @@ impl Run for Salvage {
         let scratch = beside.and_then(|file| Some(file.parent()?.to_owned()));
         let progress = Progress::new(global.called, "reading the directories");
         let scratch = scratch.unwrap_or_else(std::env::temp_dir);
-        let salvage = kvd_backup::Salvage::read(&self.directories, &scratch).map_err(failed)?;
+        let salvage = kvd_backup::Salvage::read(&self.directories, &scratch, self.skip_entries)
+            .map_err(failed)?;
 
         let holdings = Vec::from_iter(salvage.holdings().cloned());
         let missing = Vec::from_iter(salvage.missing().iter().map(ToString::to_string));
@@ -53,6 +58,10 @@ impl Run for Salvage {
         let mut stderr = Vec::from_iter(absent.map(|id| {
             format!("Warning: the directory of member {id} is not given; it may have later writes")
         }));
+        let stops_early = |it: &Missing| matches!(it, Missing::Entries { from, to, .. } if 1 < from.0 && from < to);
+        if !self.skip_entries && salvage.missing().iter().any(stops_early) {
+            stderr.push("Note: --skip-entries keeps the later writes that can be read".to_owned());
+        }
         let mut revision = None;
         if let Some(mut file) = file {
             progress.says("writing the snapshot");

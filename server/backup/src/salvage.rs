@@ -69,6 +69,21 @@ pub enum Missing {
         /// The revision before them.
         revision: Revision,
     },
+    /// Entries that were left out, so that later ones could be applied.
+    #[error(
+        "log entries {from} to {to}, which {why}; the writes after revision {revision} were applied without them, and may \
+         have other revisions and results"
+    )]
+    Skipped {
+        /// The first one.
+        from: Index,
+        /// The last one.
+        to: Index,
+        /// The revision before them.
+        revision: Revision,
+        /// The reason.
+        why: &'static str,
+    },
     /// The history of a directory is another one, as after `--force-new-cluster`.
     #[error(
         "writes in {} up to its entry {entry}, which the newest history does not continue; salvage that directory \
@@ -99,7 +114,8 @@ pub struct Salvage {
 
 impl Salvage {
     /// Reads the directories. A folder in `scratch` takes copies of sled's files for as long as the result lives.
-    pub fn read(directories: &[PathBuf], scratch: &Path) -> anyhow::Result<Self> {
+    /// With `skips`, an entry that cannot be applied does not cost the later ones.
+    pub fn read(directories: &[PathBuf], scratch: &Path, skips: bool) -> anyhow::Result<Self> {
         let scratch = tempfile::Builder::new().prefix(".salvage-").tempdir_in(scratch)?;
         let read = |(number, root): (usize, &PathBuf)| {
             let scratch = scratch.path().join(number.to_string());
@@ -114,6 +130,14 @@ impl Salvage {
         let (open, missing) = Default::default();
         let mut salvage = Self { sources, best: 0, open, missing, _scratch: scratch };
         salvage.replay()?;
+        let rank = |at: &usize| {
+            let view = salvage.sources[*at].state.view();
+            (view.at(), std::cmp::Reverse(view.damaged_count()))
+        };
+        salvage.best = (0..directories.len()).max_by_key(rank).context("no directory is given")?;
+        if skips {
+            salvage.skip()?;
+        }
         salvage.find_missing()?;
         Ok(salvage)
     }
@@ -220,6 +244,44 @@ impl Salvage {
         Ok(())
     }
 
+    /// Has the best state apply all later entries, with empty ones in place of those that are missing or need a damaged
+    /// value.
+    fn skip(&mut self) -> anyhow::Result<()> {
+        let applied = self.sources[self.best].state.applied();
+        // Without its first entry, a state has no members.
+        if applied.index == Index(0) {
+            return Ok(());
+        }
+        let links = links(self.sources.iter().filter(|it| !it.is_forked).flat_map(Source::logs));
+        for log_id in chain::with_gaps(applied, &links) {
+            let payload = entry_in(&self.sources, log_id).map(|it| decode_payload(it.payload));
+            let state = &mut self.sources[self.best].state;
+            let why = match payload.transpose()? {
+                None => "cannot be read",
+                Some((proposal, membership)) => {
+                    match state.apply_within(&Entry { log_id, proposal, membership }, None) {
+                        Ok(_) => continue,
+                        Err(ReadError::Damaged(_)) => "need a lost value",
+                        Err(error) => return Err(error.into()),
+                    }
+                }
+            };
+            state.apply(&Entry { log_id, proposal: None, membership: None }, false)?;
+            state.publish();
+            let (index, revision) = (log_id.index, state.view().revision());
+            match self.missing.last_mut() {
+                Some(Missing::Skipped { to, why: before, .. })
+                    if (to.next(), *before) == (index, why) =>
+                {
+                    *to = index
+                }
+                _ => self.missing.push(Missing::Skipped { from: index, to: index, revision, why }),
+            }
+        }
+        self.sources[self.best].state.publish();
+        Ok(())
+    }
+
     /// Replaces the damaged blocks of a state whose records are all somewhere else.
     fn fill(&mut self, at: usize) -> anyhow::Result<()> {
         for hole in self.search(at)?.into_iter().filter(Hole::is_filled) {
@@ -248,11 +310,6 @@ impl Salvage {
     }
 
     fn find_missing(&mut self) -> anyhow::Result<()> {
-        let rank = |at: &usize| {
-            let view = self.sources[*at].state.view();
-            (view.at(), std::cmp::Reverse(view.damaged_count()))
-        };
-        self.best = (0..self.sources.len()).max_by_key(rank).context("no directory is given")?;
         let view = self.sources[self.best].state.view();
         self.open = self.search(self.best)?;
         let mut lost = view.lost(usize::MAX);

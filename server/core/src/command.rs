@@ -417,6 +417,16 @@ impl Txn {
         self.success.iter().chain(&self.failure).map(of_op).sum()
     }
 
+    /// Visits its comparisons, also the nested ones.
+    pub(crate) fn each_compare(&self, visit: &mut dyn FnMut(&Compare)) {
+        self.compares.iter().for_each(&mut *visit);
+        for op in self.success.iter().chain(&self.failure) {
+            if let TxnOp::Txn(txn) = op {
+                txn.each_compare(visit);
+            }
+        }
+    }
+
     fn change_puts(&mut self, change: &mut dyn FnMut(&mut Put)) {
         for op in self.success.iter_mut().chain(&mut self.failure) {
             match op {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvd_core::ids::LogId;
+use kvd_core::ids::{Index, LogId};
 
 /// The entries of all logs, each with the one before it; the first entry follows the zero id.
 pub(super) type Links = BTreeMap<LogId, LogId>;
@@ -24,9 +24,27 @@ pub(super) fn longest(states: impl Iterator<Item = LogId>, links: &Links) -> Vec
     chain
 }
 
+/// An id for each index after a state's last entry, up to the newest entry of all. Where the links do not tell, it is that
+/// of the newest leader whose entry fits, or else one that no log has.
+pub(super) fn with_gaps(applied: LogId, links: &Links) -> Vec<LogId> {
+    let before = |id: &LogId| {
+        let index = Index(id.index.0.checked_sub(1)?);
+        let older = || {
+            links.range(applied.min(*id)..*id).rev().map(|it| *it.0).find(|it| it.index <= index)
+        };
+        let fitting = || older().filter(|it| it.index == index).unwrap_or(LogId { index, ..*id });
+        Some(links.get(id).copied().filter(|it| it.index == index).unwrap_or_else(fitting))
+    };
+    let ids = std::iter::successors(links.keys().next_back().copied(), before);
+    let mut chain = Vec::from_iter(ids.take_while(|id| id.index > applied.index));
+    chain.reverse();
+    // Otherwise they are entries of a leader that the state's has replaced.
+    if chain.first() > Some(&applied) { chain } else { Vec::new() }
+}
+
 #[cfg(test)]
 mod tests {
-    use kvd_core::ids::{Index, MemberId, Term};
+    use kvd_core::ids::{MemberId, Term};
 
     use super::*;
 
@@ -43,5 +61,9 @@ mod tests {
         assert_eq!(from((1, 1)), [(1, 1), (1, 2), (2, 3)].map(id));
         assert_eq!(from((2, 4)), [(2, 4), (2, 5)].map(id));
         assert_eq!(from((3, 9)), [id((3, 9))]);
+        links.insert(id((3, 8)), id((3, 7)));
+        let all = [(1, 2), (2, 3), (2, 4), (2, 5), (3, 6), (3, 7), (3, 8)];
+        assert_eq!(with_gaps(id((1, 1)), &links), all.map(id));
+        assert_eq!(with_gaps(id((4, 2)), &links), []);
     }
 }

@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 use super::{Access, ReadError, Record, View};
 use crate::codec::decode_proposal;
-use crate::command::Put;
+use crate::command::{Command, CompareTarget};
 use crate::compression::decompress_puts;
 use crate::event::KeyValue;
-use crate::ids::ChangeId;
+use crate::ids::{ChangeId, LeaseId};
 use crate::limits::INDEX_PAGE_KEYS;
 use crate::mutants::{Mutant, active};
 use crate::mvcc::Keys;
@@ -87,13 +87,12 @@ impl Hole {
         true
     }
 
-    /// Takes the value of a put, if it makes a record with the hash of a missing one.
-    fn offer_put(&mut self, put: &Put) {
+    /// Takes a value for these keys, if it makes a record with the hash of a missing one.
+    fn offer_value(&mut self, keys: &KeyRange, value: &Bytes, lease: Option<LeaseId>) {
         let proven = self.stubs().filter(|stub| stub.live_hash() != 0);
         let kvs = proven.filter_map(|stub| Some((stub.change, stub.key_value().ok()?)));
-        for (change, kv) in Vec::from_iter(kvs.filter(|(_, kv)| kv.key == put.key)) {
-            let lease = if put.ignore_lease { kv.lease } else { put.lease };
-            let kv = KeyValue { value: put.value.clone(), lease, ..kv };
+        for (change, kv) in Vec::from_iter(kvs.filter(|(_, kv)| keys.contains(&kv.key))) {
+            let kv = KeyValue { value: value.clone(), lease: lease.unwrap_or(kv.lease), ..kv };
             self.offer(change, Record::put(change, &kv).bytes);
         }
     }
@@ -183,12 +182,24 @@ impl View {
         Ok(holes)
     }
 
-    /// Offers the holes the values that a log entry with this payload puts.
+    /// Offers the holes the values that a log entry with this payload puts or compares.
     pub fn offer_puts(&self, proposal: Bytes, holes: &mut [Hole]) {
         let Ok(mut proposal) = decode_proposal(proposal) else { return };
+        let mut offer = |keys: &KeyRange, value: &Bytes, lease| {
+            holes.iter_mut().for_each(|hole| hole.offer_value(keys, value, lease));
+        };
+        if let Command::Txn(txn) = &proposal.command {
+            txn.each_compare(&mut |compare| {
+                if let CompareTarget::Value(value) = &compare.target {
+                    offer(&compare.range, value, None);
+                }
+            });
+        }
         if decompress_puts(&mut proposal.command, self.dictionaries()).is_ok() {
-            let mut offer = |put: &mut Put| holes.iter_mut().for_each(|hole| hole.offer_put(put));
-            proposal.command.change_puts(&mut offer);
+            proposal.command.change_puts(&mut |put| {
+                let lease = (!put.ignore_lease).then_some(put.lease);
+                offer(&KeyRange::Key(put.key.clone()), &put.value, lease);
+            });
         }
     }
 

@@ -260,6 +260,7 @@ impl Starting {
             readers: self.readers,
             sender: self.sender,
             damage: self.damage,
+            status: self.status,
             fence: self.fence,
             health: self.health,
             peer_side: &self.peer_side,

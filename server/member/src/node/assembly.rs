@@ -69,6 +69,8 @@ pub(crate) struct Parts<'a> {
     pub(crate) readers: ReaderPool,
     pub(crate) sender: SnapshotSender,
     pub(crate) damage: Damage,
+    /// Tells the probes why the start waits.
+    pub(crate) status: watch::Sender<String>,
     pub(crate) fence: Fence,
     pub(crate) health: Health,
     pub(crate) peer_side: &'a PeerSide,
@@ -129,6 +131,7 @@ impl<'a> Parts<'a> {
             stores: Arc::clone(&world.stores),
             readers: ReaderPool::of(world.threads, "repair", 1, 0),
             fatal: world.fatal.clone(),
+            status: self.status.clone(),
             declarer: Arc::clone(&declarer),
         };
         let checkpoints = applying.checkpoints.clone();

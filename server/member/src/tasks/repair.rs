@@ -35,6 +35,7 @@ use kvd_proto::peer::{self, FetchRecordsReply, FetchRecordsRequest, record_copy}
 use kvd_storage::fs::Disk;
 use kvd_storage::log::{RaftLog, Remains};
 use prost::Message as _;
+use tokio::sync::watch;
 
 use self::verdict::{Own, Said, Verdict, verdict};
 use super::reclaim::fatal;
@@ -61,6 +62,8 @@ pub(crate) struct Repair {
     /// Its own thread, so that a repair does not wait behind clients.
     pub(crate) readers: ReaderPool,
     pub(crate) fatal: FatalSignal,
+    /// Tells the probes why a start waits.
+    pub(crate) status: watch::Sender<String>,
     /// Set once consensus runs.
     pub(crate) declarer: Arc<OnceLock<Arc<Writer>>>,
 }
@@ -132,6 +135,18 @@ impl Repair {
                 holds_up_entries = self.applier.damage().blocks_applying(),
                 "a stored value is damaged, and no member that responds has a copy; see `kvctl endpoint damage`"
             );
+        }
+        if let Some(Lost { revision, .. }) = missing.first()
+            && self.applier.damage().blocks_applying()
+        {
+            // Probes need no login, so this names no key.
+            let status = format!(
+                "the next log entry needs a damaged value, such as that of revision {revision}: start the other \
+                 members, or stop this one and run `kvctl salvage --skip-entries`"
+            );
+            if self.status.send_replace(status.clone()) != status {
+                tracing::error!("{status}");
+            }
         }
         findings.given_up.retain(|it| missing.contains(it));
         findings.missing = missing;
