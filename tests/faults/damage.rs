@@ -138,6 +138,25 @@ fn a_single_member_loses_only_the_damaged_value() -> Result<()> {
     run_all(&cluster, &[&format!("compact {revision}"), "endpoint damage", &save])
 }
 
+#[test]
+fn a_snapshot_and_a_migration_can_leave_a_lost_value_out() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    ["<LARGE1>", "<LARGE2>"].iter().try_for_each(|it| flip_text(&directories(&cluster)[0], it))?;
+    start_all(&mut cluster)?;
+    caller.put("large2", "new")?;
+    let (folder, endpoints) = (memory_folder()?, cluster.endpoints());
+    for (command, keeps_key) in
+        [("snapshot save --skip-lost", true), ("migrate save --delete-lost", false)]
+    {
+        let file = folder.path().join(keeps_key.to_string());
+        let (has_succeeded, said) = kvctl(&endpoints, &format!("{command} {}", file.display()))?;
+        ensure!(has_succeeded && said.contains("\"large1\" at revision 5 is lost"), "{said}");
+        assert_eq!(keys_in(&file)?, ["large0", "large2"]);
+        assert_eq!(kvctl(&endpoints, "get large1 --keys-only")?.1.contains("large1"), keeps_key);
+    }
+    Ok(())
+}
+
 /// The others can send it no state before they have their value back.
 #[test]
 fn a_member_that_waits_for_a_state_offers_its_own_values() -> Result<()> {

@@ -79,10 +79,27 @@ impl Client {
 
     /// Streams a snapshot of the member at `endpoint`.
     pub async fn snapshot(&self, endpoint: &str) -> Result<SnapshotStream, Error> {
+        self.stream_snapshot(endpoint, false).await
+    }
+
+    /// The same, but [lost values](Client::damage) are no error. If there are any, the snapshot lacks their keys and all
+    /// history.
+    pub async fn snapshot_without_lost(&self, endpoint: &str) -> Result<SnapshotStream, Error> {
+        self.stream_snapshot(endpoint, true).await
+    }
+
+    async fn stream_snapshot(
+        &self,
+        endpoint: &str,
+        skips_lost: bool,
+    ) -> Result<SnapshotStream, Error> {
         let send = |channel, request: tonic::Request<SnapshotRequest>| async move {
             // A separate request, because the deadline applies only to opening the stream.
             let service = MaintenanceClient::new(channel);
-            let stream = without_deadline(&request, SnapshotRequest {});
+            let mut stream = without_deadline(&request, SnapshotRequest {});
+            if skips_lost {
+                stream.metadata_mut().insert("kvd-skip-lost", 1.into());
+            }
             service
                 .max_decoding_message_size(self.options().response_bytes_max)
                 .snapshot(stream)

@@ -18,6 +18,8 @@ mod newest;
 pub mod proof;
 pub mod stream_file;
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use self::blocks::Blocks;
@@ -29,7 +31,7 @@ use crate::compression::Dictionaries;
 use crate::ids::Revision;
 use crate::mvcc::block::Stored;
 use crate::tables::row_hash;
-use crate::view::{Access, ReadError, View};
+use crate::view::{Access, ReadError, Record, View};
 
 /// Version of the stream, in the header.
 const VERSION: u8 = 1;
@@ -228,6 +230,28 @@ impl Capture {
         let mut rows: Vec<_> = self.rows.collect();
         for (table, id, row) in rows.extract_if(.., |(table, ..)| *table == Table::Dictionary) {
             self.meta.live_hash = self.meta.live_hash.wrapping_sub(row_hash(table, &id, &row));
+        }
+        Self { rows: rows.into_iter(), ..self }
+    }
+
+    /// Leaves the keys out whose values are lost, and if any value is lost, all history. Only for a file.
+    #[must_use]
+    pub fn without_lost(mut self) -> Self {
+        let (mut rows, mut lost) = (Vec::from_iter(self.rows), BTreeSet::new());
+        for (table, id, row) in rows.extract_if(.., |(table, ..)| *table == Table::Lost) {
+            let (change, _) =
+                codec::decode_change_key(id.clone()).expect("the state has encoded it");
+            let (hash, stub) =
+                (row_hash(table, &id, &row), Record { change, tombstone: false, bytes: row });
+            let keys = self.blocks.view.parts.shared.read();
+            let newest = keys.index.get(&stub.lost().key).and_then(|it| it.at(self.meta.revision));
+            let of_key = newest.filter(|it| it.change() == change).map_or(0, |_| stub.live_hash());
+            self.meta.live_hash = self.meta.live_hash.wrapping_sub(hash).wrapping_sub(of_key);
+            lost.insert(change);
+        }
+        if !lost.is_empty() {
+            self.blocks.view = self.blocks.view.omitting(lost);
+            self.meta.compacted = self.blocks.view.compacted();
         }
         Self { rows: rows.into_iter(), ..self }
     }

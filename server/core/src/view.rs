@@ -77,6 +77,7 @@ pub struct View {
     caller: Option<Weak<()>>,
     /// See [`View::metered`].
     meter: Option<Arc<Meter>>,
+    omitted: Option<Arc<BTreeSet<ChangeId>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,7 +98,12 @@ pub(crate) struct ViewParts {
 
 impl View {
     pub(crate) fn of(parts: Arc<ViewParts>) -> Self {
-        Self { parts, caller: None, meter: None }
+        Self { parts, caller: None, meter: None, omitted: None }
+    }
+
+    /// The same View for a file that lacks these changes. It counts as compacted, because its history would be wrong.
+    pub(crate) fn omitting(self, changes: BTreeSet<ChangeId>) -> Self {
+        Self { omitted: Some(Arc::new(changes)), ..self }
     }
 
     /// The same View, but the meter counts its reads of keys, and stops them with a [`ReadError::Miss`] at its limit.
@@ -129,7 +135,7 @@ impl View {
 
     /// The compaction mark; `None` if the store was never compacted.
     pub fn compacted(&self) -> Option<Revision> {
-        self.parts.mark.compacted
+        if self.omitted.is_some() { Some(self.revision()) } else { self.parts.mark.compacted }
     }
 
     /// Answers a Range.
@@ -276,6 +282,7 @@ impl View {
         let mut error = None;
         run.records.retain(|record| {
             record.change.main <= self.revision()
+                && self.omitted.as_ref().is_none_or(|it| !it.contains(&record.change))
                 && self.outlives_compaction(record).unwrap_or_else(|fatal| {
                     error = Some(fatal);
                     false

@@ -59,7 +59,9 @@ impl MaintenanceService {
             "HashKV" => request.respond(self.hash_kv(caller, request.decode()?).await?),
             "Snapshot" => {
                 let pb::SnapshotRequest {} = request.decode()?;
-                let parts = self.node.maintenance().backup(caller).map_err(status::status)?;
+                let skips_lost = request.head.headers.contains_key("kvd-skip-lost");
+                let parts =
+                    self.node.maintenance().backup(caller, skips_lost).map_err(status::status)?;
                 Ok(many_messages::respond(backup::messages(parts)))
             }
             "MoveLeader" => request.respond(self.move_leader(caller, request.decode()?).await?),

@@ -79,6 +79,9 @@ enum MigrateCommand {
         /// File to write; an incomplete file is never left behind
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        /// If values of an old kvd are lost, list them, delete their keys there, and compact its history
+        #[arg(long)]
+        delete_lost: bool,
     },
     /// Copy every change of the old cluster to the new one, until the old one is stopped
     ///
@@ -137,7 +140,7 @@ impl Run for Migrate {
         let Some(command) = self.command else { return self.storage.run(global.called).await };
         let old = Side::new(global.called, "old", global.options.clone())?;
         match command {
-            MigrateCommand::Save { file } => save::run(&old, &file).await,
+            MigrateCommand::Save { file, delete_lost } => save::run(&old, &file, delete_lost).await,
             MigrateCommand::Follow { to, dry_run: true } => {
                 let new = to.to.is_some().then(|| to.side(global)).transpose()?;
                 dry_run::run(global, &old, new.as_ref()).await

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use kvd_etcd_files::{Checked, FileError, SnapshotFile};
 
 pub(super) use self::part_file::PartFile;
-pub(super) use self::save::save;
+pub(super) use self::save::{lost_values, save, warnings};
 use crate::command::{DryRun, Needs, Run};
 use crate::compat::name::Name;
 use crate::failure::Failure;
@@ -45,6 +45,9 @@ enum SnapshotCommand {
         /// File to write, or `-` for stdout; an incomplete file is never left behind
         #[arg(value_name = "FILE|-")]
         arguments: Vec<PathBuf>,
+        /// If values are lost, list them, and save the other keys without their history
+        #[arg(long)]
+        skip_lost: bool,
     },
     /// Check a snapshot and print its hash, revision, number of keys and size
     Status {
@@ -93,8 +96,8 @@ impl Run for Snapshot {
 
     async fn run(self, global: &Global) -> Result<Outcome, Failure> {
         match self.command {
-            SnapshotCommand::Save { arguments } => match arguments.as_slice() {
-                [file] => global.annotated(save::run(global, file)).await,
+            SnapshotCommand::Save { arguments, skip_lost } => match arguments.as_slice() {
+                [file] => global.annotated(save::run(global, file, skip_lost)).await,
                 _ if global.called.is_etcds() => {
                     Err(Failure::bad_args("snapshot save expects one argument <filename>"))
                 }

@@ -1,5 +1,6 @@
 //! `snapshot save`: saves what the member sends, if it is complete.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -14,7 +15,11 @@ use crate::output::Outcome;
 use crate::output::progress::Progress;
 use crate::output::terminal::inline;
 
-pub(super) async fn run(global: &Global, path: &Path) -> Result<Outcome, Failure> {
+pub(super) async fn run(
+    global: &Global,
+    path: &Path,
+    skips_lost: bool,
+) -> Result<Outcome, Failure> {
     let [endpoint] = global.options.endpoints.as_slice() else {
         let all = global.options.endpoints.join(" ");
         return Err(Failure::interrupted(format!(
@@ -22,15 +27,59 @@ pub(super) async fn run(global: &Global, path: &Path) -> Result<Outcome, Failure
         )));
     };
     let client = global.client()?;
+    if !skips_lost {
+        return write(global, &client, endpoint, path, false).await;
+    }
+    // A compaction may remove some meanwhile.
+    let mut lost = lost_values(&client, endpoint).await?;
+    let saved = write(global, &client, endpoint, path, true).await?;
+    lost.extend(lost_values(&client, endpoint).await?);
+    Ok(Outcome { stderr: warnings(&lost), ..saved })
+}
+
+/// The revisions and keys of the values that are lost, also those that no read has met yet.
+pub(crate) async fn lost_values(
+    client: &Client,
+    endpoint: &str,
+) -> Result<BTreeSet<(i64, Vec<u8>)>, Failure> {
+    let mut before = None;
+    loop {
+        // A hash reads all values, but waits only so long for their repair.
+        let has_read_all = client.hash_kv(endpoint, 0).await.is_ok();
+        let lost = client.at(endpoint)?.damage(false).await?.lost;
+        if has_read_all || before.replace(lost.len()) == Some(lost.len()) {
+            return Ok(lost.iter().map(|it| (it.revision, it.key.to_vec())).collect());
+        }
+    }
+}
+
+/// A line for each of them.
+pub(crate) fn warnings(lost: &BTreeSet<(i64, Vec<u8>)>) -> Vec<String> {
+    let line = |(revision, key): &(i64, Vec<u8>)| {
+        format!(
+            "Warning: the value of key \"{}\" at revision {revision} is lost, and is left out",
+            key.escape_ascii()
+        )
+    };
+    lost.iter().map(line).collect()
+}
+
+async fn write(
+    global: &Global,
+    client: &Client,
+    endpoint: &str,
+    path: &Path,
+    skips_lost: bool,
+) -> Result<Outcome, Failure> {
     if path == Path::new("-") {
         let failed = |error: io::Error| Failure::interrupted(format!("stdout: {error}"));
-        let mut pieces = begin(&client, endpoint).await?;
+        let mut pieces = begin(client, endpoint, skips_lost).await?;
         let mut stdout = io::stdout().lock();
         receive(global.called, &mut pieces, &mut stdout, &failed).await?;
         stdout.flush().map_err(failed)?;
         return Ok(Outcome::printed(""));
     }
-    let version = save(global.called, &client, endpoint, path).await?;
+    let version = save(global.called, client, endpoint, path, skips_lost).await?;
     let mut printed = format!("Snapshot saved at {}\n", path.display());
     if !version.is_empty() {
         printed.push_str(&format!("Server version {}\n", inline(version)));
@@ -44,17 +93,25 @@ pub(crate) async fn save(
     client: &Client,
     endpoint: &str,
     path: &Path,
+    skips_lost: bool,
 ) -> Result<String, Failure> {
     let failed = |error: io::Error| Failure::interrupted(format!("{}: {error}", path.display()));
-    let mut pieces = begin(client, endpoint).await?;
+    let mut pieces = begin(client, endpoint, skips_lost).await?;
     let mut file = PartFile::create(path).map_err(failed)?;
     let version = receive(called, &mut pieces, &mut file, &failed).await?;
     file.finish().map_err(failed)?;
     Ok(version)
 }
 
-async fn begin(client: &Client, endpoint: &str) -> Result<SnapshotStream, Failure> {
-    let pieces = client.snapshot(endpoint).await;
+async fn begin(
+    client: &Client,
+    endpoint: &str,
+    skips_lost: bool,
+) -> Result<SnapshotStream, Failure> {
+    let pieces = match skips_lost {
+        true => client.snapshot_without_lost(endpoint).await,
+        false => client.snapshot(endpoint).await,
+    };
     pieces.map_err(|error| Failure::from(error).into_interrupted())
 }
 

@@ -105,7 +105,11 @@ impl Maintenance {
     /// what this member has applied, because a snapshot may be needed most at such a time.
     ///
     /// The client waits for its turn within the stream, because some clients allow only seconds for opening it.
-    pub fn backup(&self, caller: &Caller) -> Result<mpsc::Receiver<Part>, RequestError> {
+    pub fn backup(
+        &self,
+        caller: &Caller,
+        skips_lost: bool,
+    ) -> Result<mpsc::Receiver<Part>, RequestError> {
         self.availability.check(caller)?;
         self.availability.check_first_state()?;
         let turn = self.backups.enter()?;
@@ -121,6 +125,7 @@ impl Maintenance {
             };
             match capture(&reader, &applier, timing).await {
                 Ok(capture) => {
+                    let capture = if skips_lost { capture.without_lost() } else { capture };
                     sending.run(Plan::new(capture.without_dictionaries()), Some(turn)).await;
                 }
                 Err(reason) => sending.fail(reason).await,
