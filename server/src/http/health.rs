@@ -122,7 +122,8 @@ async fn health_reason(node: &Node, query: &Query) -> Result<(), String> {
     }
     // The member refuses writes as with the NOSPACE alarm, but no alarm is raised.
     if node.is_disk_nearly_full() && !excluded.contains(&AlarmKind::NoSpace.name()) {
-        return Err("DISK NEARLY FULL".to_owned());
+        let cause = node.shortage().map(|cause| format!(": {cause}"));
+        return Err(format!("DISK NEARLY FULL{}", cause.unwrap_or_default()));
     }
     let serializable = query.all("serializable").next() == Some("true");
     if !serializable && let Some(Unavailable::Sick(cause)) = node.hindrance() {

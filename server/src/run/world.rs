@@ -262,16 +262,17 @@ impl Folders {
             self.log.as_ref().filter(|_| room.is_of_log).unwrap_or(&self.data).display();
         let (Room { free_bytes, low_bytes, .. }, critical_bytes) =
             (room, room.plan.critical_bytes());
+        let cause = room.shortage.map(tracing::field::display);
         match room.level {
             Level::Plenty => {
                 tracing::info!(%directory, free_bytes, "the disk has enough free space again")
             }
             Level::Low => tracing::warn!(
-                %directory, free_bytes, low_bytes,
+                %directory, free_bytes, low_bytes, cause,
                 "the disk is nearly full: writes that add data are refused unless a quorum of other members has room"
             ),
             Level::Critical => tracing::error!(
-                %directory, free_bytes, critical_bytes,
+                %directory, free_bytes, critical_bytes, cause,
                 "the disk is full: this member accepts no entries until there is free space"
             ),
         }

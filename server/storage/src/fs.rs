@@ -15,7 +15,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use rustix::io::Errno;
+
 pub use real::RealDisk;
+pub(crate) use real::patiently;
 pub use sectors::SECTOR_BYTES;
 pub(crate) use sectors::is_unreadable;
 #[cfg(feature = "testing")]
@@ -67,6 +70,12 @@ pub trait Disk: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// Bytes that this process may still write; a huge number if the file system states no size.
     fn free_bytes(&self) -> io::Result<u64>;
+    /// Whether inodes or descriptors are used up at the moment.
+    fn shortage(&self) -> Option<Shortage> {
+        None
+    }
+    /// Waits until a quota no longer counts the files that were deleted.
+    fn settle(&self) {}
     /// Bytes that the files below a folder occupy on its device.
     fn used_bytes(&self, folder: &Path) -> io::Result<u64>;
 }
@@ -111,8 +120,26 @@ pub trait DiskFile: Send + Sync {
     }
 }
 
+/// What the system lacks, although its volume has free bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Shortage {
+    /// Writes fail before the volume is full.
+    #[error("a quota of the file system is used up")]
+    Quota,
+    /// Files cannot be created.
+    #[error("the file system has no free inodes")]
+    Inodes,
+    /// Files cannot be opened.
+    #[error("no file descriptors are left")]
+    Descriptors,
+}
+
+fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
 /// Whether an error means that the device, or this user's share of it, is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

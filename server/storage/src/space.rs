@@ -4,6 +4,7 @@
 //! The ballast is also released for a copy that frees space. It is allocated (`fallocate`), and written only where an
 //! allocation holds no space, because writing it would delay the log's syncs after each start.
 
+mod device;
 mod plan;
 
 use std::io;
@@ -13,11 +14,11 @@ use std::sync::Arc;
 use kvd_core::ids::Index;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::plan::AMPLE_BYTES;
+use self::device::Device;
 pub use self::plan::{
     CHECKPOINT_BYTES_MAX, GRAIN_BYTES, Level, Plan, Removal, Room, Volume, owed, stored,
 };
-use crate::fs::{Disk, DiskFile, OpenMode};
+use crate::fs::{Disk, DiskFile, OpenMode, Shortage, is_full};
 
 /// A checkpoint, as far as it matters for free space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +54,8 @@ struct Known {
     durable: Contents,
     in_flight: Contents,
     shortages: u64,
+    /// Whether a write has failed since the last measurement.
+    has_failed: bool,
 }
 
 struct Devices {
@@ -71,13 +74,14 @@ impl SpaceWatch {
         log: Option<Arc<dyn Disk>>,
     ) -> io::Result<Self> {
         let ballast = Ballast::open(&*disk, ballast)?;
-        let (state, log) = (Device::new(Arc::clone(&disk)), log.map(Device::new));
+        let (state, log) =
+            (Device::new(Arc::clone(&disk), grain), log.map(|it| Device::new(it, grain)));
         let mut devices = Devices { state, log, ballast };
-        let volumes = devices.measure(grain)?;
+        let volumes = devices.measure()?;
         let room = Room::assess(grain, volumes.0, volumes.1, Removal::default(), Level::Plenty);
         let (durable, in_flight, shortages) = Default::default();
         let measured = Measured { room, stored: Index(0) };
-        let known = Known { measured, volumes, durable, in_flight, shortages };
+        let known = Known { measured, volumes, durable, in_flight, shortages, has_failed: false };
         Ok(Self { grain, known: Mutex::new(known), devices: Mutex::new(devices), disk })
     }
 
@@ -92,6 +96,17 @@ impl SpaceWatch {
     /// Counts that the member could not take entries, a checkpoint or a state for lack of room.
     pub fn note_shortage(&self) {
         self.known().shortages += 1;
+    }
+
+    /// Notes that a write has found no room, so that the next measurement looks for a limit that the volume hides.
+    pub fn note_failed_write(&self) {
+        self.known().has_failed = true;
+    }
+
+    fn check_limits(&self, devices: &mut Devices, is_short: bool) -> io::Result<()> {
+        let has_failed = std::mem::take(&mut self.known().has_failed);
+        let mut all = devices.log.iter_mut().chain([&mut devices.state]);
+        all.try_for_each(|device| device.check(has_failed, is_short))
     }
 
     /// The number of such shortages so far.
@@ -135,9 +150,12 @@ impl SpaceWatch {
     /// Measures. While there is plenty of room, also lets the ballast follow the member's files.
     pub fn measure(&self) -> io::Result<Room> {
         let mut devices = self.devices();
+        let Known { measured, durable, in_flight, .. } = *self.known();
+        // A trial must not take the room of a checkpoint.
+        self.check_limits(&mut devices, measured.room.is_short() && durable == in_flight)?;
         let room = loop {
             let contents = self.known().durable;
-            let volumes = devices.measure(self.grain)?;
+            let volumes = devices.measure()?;
             let mut known = self.known();
             // Otherwise the volumes may be older than the checkpoint.
             if known.durable == contents {
@@ -152,10 +170,18 @@ impl SpaceWatch {
         let missing = wanted.saturating_sub(ballast.bytes);
         // A failure is retried at the next measurement. The level must be reported anyway, or a member that has room
         // again would refuse writes forever.
-        if ballast.bytes > most + most / 4 && room.level == Level::Plenty {
+        if room.shortage == Some(Shortage::Quota)
+            && (room.level == Level::Critical || room.undeletable_bytes > 0)
+        {
+            // The member has learned of the quota only after it has used its reserve.
+            let _tried_again = ballast.release(&*self.disk);
+        } else if ballast.bytes > most + most / 4 && room.level == Level::Plenty {
             let _tried_again = ballast.shrink(most);
-        } else if missing > 0 && 2 * missing <= room.growth_bytes() {
-            let _tried_again = ballast.grow(&*self.disk, missing);
+        } else if missing > 0
+            && 2 * missing <= room.growth_bytes()
+            && ballast.grow(&*self.disk, missing).is_err_and(|error| is_full(&error))
+        {
+            self.note_failed_write();
         }
         Ok(room)
     }
@@ -163,14 +189,23 @@ impl SpaceWatch {
     /// Whether this many bytes can be written now. Releases the ballast if that makes the difference.
     pub fn make_room(&self, bytes: u64) -> bool {
         // If the disk does not tell, the write will.
-        let free = || self.disk.free_bytes().unwrap_or(u64::MAX);
-        if free() >= bytes {
+        let Known { has_failed, volumes: (Volume { shortage, .. }, _), .. } = *self.known();
+        if !has_failed && shortage.is_none() && self.disk.free_bytes().unwrap_or(u64::MAX) >= bytes
+        {
             return true;
         }
-        let ballast = &mut self.devices().ballast;
-        free().saturating_add(ballast.bytes) >= bytes
-            && ballast.release(&*self.disk).is_ok()
-            && free() >= bytes
+        let devices = &mut *self.devices();
+        let _measured_again_soon = self.check_limits(devices, false);
+        let Devices { state, ballast, .. } = devices;
+        // The ballast has an inode too, which each checkpoint needs for a moment.
+        if has_failed && shortage == Some(Shortage::Inodes) {
+            let _tried_again = ballast.release(&*self.disk);
+        }
+        let mut free = || state.measure().map_or(u64::MAX, |volume| volume.free_bytes);
+        free() >= bytes
+            || free().saturating_add(ballast.bytes) >= bytes
+                && ballast.release(&*self.disk).is_ok()
+                && free() >= bytes
     }
 
     /// Releases the ballast if a small file would not fit.
@@ -180,9 +215,11 @@ impl SpaceWatch {
 
     /// Releases the ballast if a start may need its room.
     pub fn make_room_for_start(&self) -> io::Result<()> {
-        let Devices { state, ballast, .. } = &mut *self.devices();
+        let devices = &mut *self.devices();
+        self.check_limits(devices, false)?;
+        let Devices { state, ballast, .. } = devices;
         let needed = self.plan().ballast_bytes(state.volume.own_bytes);
-        if self.disk.free_bytes()? < needed { ballast.release(&*self.disk) } else { Ok(()) }
+        if state.measure()?.free_bytes < needed { ballast.release(&*self.disk) } else { Ok(()) }
     }
 
     fn devices(&self) -> MutexGuard<'_, Devices> {
@@ -204,33 +241,9 @@ impl Known {
 }
 
 impl Devices {
-    fn measure(&mut self, grain: u64) -> io::Result<(Volume, Option<Volume>)> {
-        let log = self.log.as_mut().map(|log| log.measure(grain)).transpose()?;
-        Ok((Volume { ballast_bytes: self.ballast.bytes, ..self.state.measure(grain)? }, log))
-    }
-}
-
-/// One folder of the member.
-struct Device {
-    disk: Arc<dyn Disk>,
-    /// At the last count of the member's files.
-    volume: Volume,
-}
-
-impl Device {
-    fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, volume: Volume { free_bytes: u64::MAX, ..Volume::default() } }
-    }
-
-    /// Counts the member's files only if they may have changed enough to matter, because there may be thousands.
-    fn measure(&mut self, grain: u64) -> io::Result<Volume> {
-        let free_bytes = self.disk.free_bytes()?;
-        let step = if free_bytes < AMPLE_BYTES { grain } else { 256 * grain };
-        if free_bytes.abs_diff(self.volume.free_bytes) >= step {
-            self.volume.own_bytes = self.disk.used_bytes(Path::new(""))?;
-            self.volume.free_bytes = free_bytes;
-        }
-        Ok(Volume { free_bytes, ..self.volume })
+    fn measure(&mut self) -> io::Result<(Volume, Option<Volume>)> {
+        let log = self.log.as_mut().map(Device::measure).transpose()?;
+        Ok((Volume { ballast_bytes: self.ballast.bytes, ..self.state.measure()? }, log))
     }
 }
 
@@ -262,7 +275,7 @@ impl Ballast {
         match file.reserve(self.bytes, bytes) {
             Ok(()) => self.bytes += bytes,
             // Another program may have used the room first.
-            Err(_) => return self.shrink(self.bytes),
+            Err(error) => return self.shrink(self.bytes).and(Err(error)),
         }
         Ok(())
     }
@@ -279,6 +292,7 @@ impl Ballast {
         }
         self.bytes = 0;
         disk.remove_file(&self.path)?;
+        disk.settle();
         // Some file systems reuse blocks only once their release is durable.
         disk.sync_dir(self.path.parent().unwrap_or(Path::new("")))
     }
@@ -319,6 +333,29 @@ mod tests {
         disk.set_free(0);
         self::watch(&disk).make_room_for_start().unwrap();
         assert_eq!(disk.free_bytes().unwrap(), 16 * GRAIN, "the next start finds it");
+    }
+
+    #[test]
+    fn a_failed_write_reveals_a_quota_until_it_is_raised() {
+        let disk = SimDisk::new();
+        disk.set_quota(20 * GRAIN);
+        let watch = watch(&disk);
+        assert_eq!((watch.measure().unwrap().level, used(&disk)), (Level::Plenty, 16));
+        watch.note_failed_write();
+        let Room { level, free_bytes, shortage, .. } = watch.measure().unwrap();
+        assert_eq!(
+            (level, free_bytes, shortage),
+            (Level::Critical, 4 * GRAIN, Some(Shortage::Quota))
+        );
+        assert!(!watch.make_room(21 * GRAIN) && watch.make_room(20 * GRAIN) && used(&disk) == 0);
+        disk.set_capacity(None);
+        assert!((0..30).any(|_| watch.measure().unwrap().shortage.is_none()));
+        disk.set_quota(17 * GRAIN);
+        assert_eq!(used(&disk), 16);
+        let restarted = self::watch(&disk);
+        restarted.note_failed_write();
+        restarted.make_room_for_start().unwrap();
+        assert_eq!(used(&disk), 0, "a start finds it too");
     }
 
     #[test]

@@ -36,7 +36,10 @@ pub(super) fn open(world: &World, health: &Health) -> Result<Result<RaftLog, Los
     log.on_frame(Box::new(move |times| meters.frame(times)));
     let volume = Arc::clone(&world.volume);
     // The file system needs more room than the bytes themselves.
-    log.on_full(Box::new(move |bytes| volume.make_room(bytes + volume.plan().spare_bytes())));
+    log.on_full(Box::new(move |bytes| {
+        volume.note_failed_write();
+        volume.make_room(bytes + volume.plan().spare_bytes())
+    }));
     let volume = Arc::clone(&world.volume);
     log.size_segments(Box::new(move |log_bytes| volume.plan().segment_bytes(log_bytes)));
     let delay = Arc::clone(&world.sync_delay);

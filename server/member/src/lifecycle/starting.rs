@@ -1,7 +1,6 @@
 //! Executes the steps of a start from the open log to the running node.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind::StorageFull;
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
@@ -11,6 +10,7 @@ use kvd_core::excess::{check_name, check_urls};
 use kvd_core::ids::{Index, LogId, MemberId};
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDirError, Marker};
+use kvd_storage::fs::is_full;
 use kvd_storage::log::{RaftLog, Remains};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -355,7 +355,8 @@ impl Starting {
                 files.write(&marker).and_then(|()| files.read())
             };
             match self.blocking(write).await? {
-                Err(DataDirError::Io { root, error }) if error.kind() == StorageFull => {
+                Err(DataDirError::Io { root, error }) if is_full(&error) => {
+                    self.world.volume.note_failed_write();
                     if self.status.send_replace(NO_SPACE.to_owned()) != NO_SPACE {
                         tracing::warn!(directory = %root.display(), "{NO_SPACE}");
                     }

@@ -11,6 +11,7 @@ use kvd_core::ids::{MemberId, Revision};
 use kvd_core::range::KeyRange;
 use kvd_core::state::State;
 use kvd_core::view::{Access, StateHash, View};
+use kvd_storage::fs::Shortage;
 use kvd_telemetry::traces::Traces;
 use tokio::sync::watch;
 
@@ -137,6 +138,11 @@ impl Node {
     /// Whether this member refuses commands that grow the store for lack of disk space, or would if it led.
     pub fn is_disk_nearly_full(&self) -> bool {
         self.monitor.is_disk_nearly_full()
+    }
+
+    /// The reason for that, if this member's volume states enough free bytes.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.monitor.shortage()
     }
 
     /// The leader, while this member hears from it.

@@ -11,7 +11,7 @@ use kvd_core::checkpoint::CheckpointStore as _;
 use kvd_core::command::{AlarmKind, ClusterVersion};
 use kvd_core::ids::{ClusterId, Index, MemberId, Revision, Term};
 use kvd_core::sessions::RequestCounts;
-use kvd_storage::fs::Disk;
+use kvd_storage::fs::{Disk, Shortage};
 use kvd_storage::space::Level;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
@@ -185,6 +185,11 @@ impl Monitor {
 
     pub(super) fn is_disk_nearly_full(&self) -> bool {
         self.cluster.space.volume.room().level < Level::Plenty || self.cluster.space.is_full()
+    }
+
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        let room = self.cluster.space.volume.room();
+        room.shortage.filter(|_| room.is_short())
     }
 
     pub(super) fn status(&self) -> Status {

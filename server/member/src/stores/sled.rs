@@ -10,7 +10,7 @@ use kvd_core::checkpoint::{BlockId, CheckpointStore, Meta, StoreError, Table};
 use kvd_core::codec::Format;
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDir, DataDirError};
-use kvd_storage::fs::RealDisk;
+use kvd_storage::fs::{RealDisk, is_full};
 use kvd_storage::receive::Receiver;
 use kvd_storage::sled_store::{MirroredStore, OpenError, Rewrite, SledStore, StoreOptions};
 use kvd_storage::space::SpaceWatch;
@@ -134,7 +134,15 @@ impl Shared {
             if path.exists() && !self.volume.make_room_for_file() {
                 data_dir.remove_stale().map_err(at)?;
             }
-            let live = self.open_state(&path)?;
+            let live = match self.open_state(&path) {
+                // A quota shows only now.
+                Err(OpenError::NoSpace) => {
+                    self.volume.note_failed_write();
+                    let _told_by_the_next_attempt = self.volume.make_room_for_start();
+                    self.open_state(&path)?
+                }
+                opened => opened?,
+            };
             data_dir.remove_stale().map_err(at)?;
             return Ok(live);
         }
@@ -159,7 +167,12 @@ impl Shared {
             && self.may_raise.load(Ordering::Relaxed)
             && self.volume.make_room_for_file()
         {
-            data_dir.require(format).map_err(failed)?;
+            match data_dir.require(format) {
+                Err(DataDirError::Io { error, .. }) if is_full(&error) => {
+                    return Err(StoreError::NoSpace);
+                }
+                raised => raised.map_err(failed)?,
+            }
             tracing::info!(format = format as u32, "the data directory has a new format");
         }
         Ok(data_dir.format())
@@ -258,6 +271,7 @@ impl NewFolder {
     fn noting<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         if matches!(result, Err(StoreError::NoSpace)) {
             self.shared.volume.note_shortage();
+            self.shared.volume.note_failed_write();
         }
         result
     }

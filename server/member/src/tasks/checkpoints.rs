@@ -172,7 +172,7 @@ mod tests {
     fn the_log_is_bounded_in_bytes_and_gives_way() {
         let mib = |entries, free_mib: u64| {
             let volume =
-                Volume { free_bytes: free_mib << 20, own_bytes: 400 << 20, ballast_bytes: 0 };
+                Volume { free_bytes: free_mib << 20, own_bytes: 400 << 20, ..Volume::default() };
             let room = Room::assess(GRAIN_BYTES, volume, None, Removal::default(), Level::Plenty);
             let (least, most) = retained(entries, 0, 0, room);
             (least >> 20, most >> 20)

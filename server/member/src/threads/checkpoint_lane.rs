@@ -187,6 +187,7 @@ impl CheckpointLane {
                 Report::NoSpace => {
                     stuck.start();
                     volume.note_shortage();
+                    volume.note_failed_write();
                     volume.make_room_for_file();
                     if !is_told.swap(true, Ordering::Relaxed) {
                         tracing::warn!("no free space for a checkpoint; retrying until there is");

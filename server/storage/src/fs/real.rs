@@ -10,6 +10,7 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::Duration;
 
 use rustix::fs::{
     Advice, FallocateFlags, FlockOperation, IFlags, fadvise, fallocate, flock, ioctl_getflags,
@@ -18,7 +19,7 @@ use rustix::fs::{
 use rustix::process::{Resource, getrlimit};
 
 use super::direct::DirectFile;
-use super::{Disk, DiskFile, OpenMode, sectors, volume};
+use super::{Disk, DiskFile, OpenMode, Shortage, lacks_descriptors, sectors, volume};
 
 /// Permissions of files: a log contains every secret that was ever stored.
 const FILE_MODE: u32 = 0o600;
@@ -27,6 +28,9 @@ const FOLDER_MODE: u32 = 0o700;
 
 /// Immutable files keep one in so many of the process's descriptors. Connections leave twice as many.
 const IMMUTABLE_ONE_IN: u64 = 16;
+
+/// The system does not tell when a descriptor becomes free.
+const POLL: Duration = Duration::from_millis(20);
 
 /// A folder of the operating system.
 #[derive(Clone, Debug)]
@@ -59,13 +63,13 @@ impl Disk for RealDisk {
                 options.write(true).create_new(true);
             }
         }
-        Ok(Arc::new(self.file(path, Some(options.open(self.root.join(path))?))))
+        Ok(Arc::new(self.file(path, Some(patiently(|| options.open(self.root.join(path)))?))))
     }
 
     fn open_immutable(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         static KEPT_OPEN: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
         let share = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / IMMUTABLE_ONE_IN;
-        let file = File::open(self.root.join(path))?;
+        let file = patiently(|| File::open(self.root.join(path)))?;
         let file = (Arc::strong_count(&KEPT_OPEN) as u64 <= share).then_some(file);
         let _counted = file.is_some().then(|| Arc::clone(&KEPT_OPEN));
         Ok(Arc::new(RealFile { _counted, ..self.file(path, file) }))
@@ -91,7 +95,7 @@ impl Disk for RealDisk {
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in self.root.join(path).read_dir()? {
+        for entry in patiently(|| self.root.join(path).read_dir())? {
             // kvd's file names are UTF-8. Other names become lossy text that matches none of them.
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
@@ -117,7 +121,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(self.root.join(path))?.sync_all()
+        patiently(|| File::open(self.root.join(path)))?.sync_all()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -132,8 +136,32 @@ impl Disk for RealDisk {
         volume::free_bytes(&self.root)
     }
 
+    fn shortage(&self) -> Option<Shortage> {
+        volume::shortage(&self.root)
+    }
+
+    fn settle(&self) {
+        volume::settle(&self.root);
+    }
+
     fn used_bytes(&self, folder: &Path) -> io::Result<u64> {
         volume::used_bytes(&self.root.join(folder))
+    }
+}
+
+/// Waits until the system has a descriptor. Most callers could only end the process, whose open files still serve.
+pub(crate) fn patiently<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let mut has_waited = false;
+    loop {
+        match open() {
+            Err(error) if lacks_descriptors(&error) => {
+                if !std::mem::replace(&mut has_waited, true) {
+                    tracing::warn!(%error, "waiting for a file descriptor");
+                }
+                std::thread::park_timeout(POLL);
+            }
+            opened => return opened,
+        }
     }
 }
 
@@ -152,7 +180,7 @@ impl RealFile {
     fn with<T>(&self, call: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         match &self.file {
             Some(file) => call(file),
-            None => call(&File::open(&self.path)?),
+            None => call(&patiently(|| File::open(&self.path))?),
         }
     }
 

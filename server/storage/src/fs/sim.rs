@@ -50,6 +50,7 @@ struct DiskState {
     locks: BTreeSet<PathBuf>,
     next_file: u64,
     capacity: Option<u64>,
+    hides_capacity: bool,
     faults: Faults,
     on_sync: Option<SyncHook>,
     syncs: u64,
@@ -145,6 +146,12 @@ impl SimDisk {
     /// like real file systems. Raising the limit or removing files makes room again.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().capacity = bytes;
+    }
+
+    /// The same, but the disk states no size from now on.
+    pub fn set_quota(&self, bytes: u64) {
+        let mut state = self.state();
+        (state.capacity, state.hides_capacity) = (Some(bytes), true);
     }
 
     /// Leaves room for this many bytes in addition to the present files.

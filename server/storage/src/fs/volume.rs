@@ -8,8 +8,14 @@ use std::sync::LazyLock;
 
 use rustix::fs::statfs;
 
+use super::{Shortage, lacks_descriptors};
+
+/// Inodes for a checkpoint, a merge and a copy of sled's files.
+const SPARE_INODES: u64 = 16;
+
 /// The type that ext2, ext3 and ext4 report.
 const EXT: u64 = 0xef53;
+const BTRFS: u64 = 0x9123_683e;
 
 /// The free bytes of a file system without a size, such as ramfs. Sums with it do not overflow.
 const UNLIMITED_BYTES: u64 = 1 << 60;
@@ -45,6 +51,23 @@ pub(super) fn free_bytes(folder: &Path) -> io::Result<u64> {
     let usable = blocks.usable(u64::try_from(figures.f_type) == Ok(EXT) && *IS_ROOT);
     let block_bytes = u64::try_from(figures.f_frsize).unwrap_or(0);
     Ok(usable.map_or(UNLIMITED_BYTES, |it| it.saturating_mul(block_bytes).min(UNLIMITED_BYTES)))
+}
+
+/// See [`Disk::shortage`](super::Disk::shortage).
+pub(super) fn shortage(folder: &Path) -> Option<Shortage> {
+    if std::fs::File::open(folder).is_err_and(|error| lacks_descriptors(&error)) {
+        return Some(Shortage::Descriptors);
+    }
+    // A file system without a limit reports no inodes. XFS reports as many as its free bytes hold.
+    let figures = statfs(folder).ok().filter(|it| it.f_files > 0 && it.f_bavail > SPARE_INODES)?;
+    (figures.f_ffree < SPARE_INODES).then_some(Shortage::Inodes)
+}
+
+/// See [`Disk::settle`](super::Disk::settle). btrfs counts them until it commits, by default every 30 s.
+pub(super) fn settle(folder: &Path) {
+    if statfs(folder).is_ok_and(|it| u64::try_from(it.f_type) == Ok(BTRFS)) {
+        let _counted_for_longer = std::fs::File::open(folder).map(rustix::fs::syncfs);
+    }
 }
 
 /// See [`Disk::used_bytes`](super::Disk::used_bytes).

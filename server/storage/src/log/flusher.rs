@@ -269,6 +269,8 @@ impl Flusher {
             let summary = Record::summary_bytes(&self.written);
             self.starved = !self.roll(summary + needed + Record::POSITION_BYTES)?;
             if self.starved {
+                let make_room = self.shared.hooks().full.clone();
+                make_room.inspect(|make_room| _ = make_room(needed as u64));
                 return Ok(false);
             }
         }

@@ -21,7 +21,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::flips::{self, SEGMENT_BYTES};
 use super::pace::Pace;
 use super::{failed, refused};
-use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk, entries};
+use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk, entries, is_full, patiently};
 
 pub(super) const COMMITTED: &str = "COMMITTED";
 const NEXT_COMMITTED: &str = "COMMITTED.tmp";
@@ -46,10 +46,10 @@ pub(crate) struct Device {
 impl Device {
     /// Opens the files that sled has created.
     pub(crate) fn new(dir: &Path) -> io::Result<Self> {
-        let data = File::options().read(true).write(true).open(dir.join(DATA))?;
+        let data = patiently(|| File::options().read(true).write(true).open(dir.join(DATA)))?;
         Ok(Self {
             dir: dir.to_owned(),
-            folder: File::open(dir)?,
+            folder: patiently(|| File::open(dir))?,
             last_bytes: AtomicU64::new(data.metadata()?.len()),
             data,
             reserved: AtomicU64::new(0),
@@ -97,9 +97,9 @@ impl Device {
     /// Moves the data, which has this checkpoint, into another store's directory, in one step. Open files stay as they are.
     pub(super) fn move_to(&mut self, dir: &Path, sequence: u64) -> io::Result<()> {
         let from = std::mem::replace(&mut self.dir, dir.to_owned());
-        self.folder = File::open(dir)?;
+        self.folder = patiently(|| File::open(dir))?;
         // sled's snapshots of its page table are only a shortcut, but they must belong to the data.
-        for entry in fs::read_dir(dir)? {
+        for entry in patiently(|| fs::read_dir(dir))? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with("snap.") {
                 fs::remove_file(entry.path())?;
@@ -113,7 +113,7 @@ impl Device {
 
     /// The file of the data, for [`let_go`].
     pub(crate) fn data(&self) -> io::Result<File> {
-        self.data.try_clone()
+        patiently(|| self.data.try_clone())
     }
 
     /// Makes everything that sled has written durable, including data in the device's cache.
@@ -142,15 +142,18 @@ impl Device {
 
     /// The part of that which needs room. The caller syncs the file.
     pub(crate) fn prepare_witness(&self, sequence: u64) -> io::Result<File> {
-        let mut file = File::create(self.dir.join(NEXT_COMMITTED))?;
+        let mut file = patiently(|| File::create(self.dir.join(NEXT_COMMITTED)))?;
         file.write_all(witness_text(sequence).as_bytes())?;
         Ok(file)
     }
 
     /// The rest.
     pub(crate) fn confirm_witness(&self) -> io::Result<()> {
-        fs::rename(self.dir.join(NEXT_COMMITTED), self.dir.join(COMMITTED))?;
-        self.folder.sync_all()
+        match fs::rename(self.dir.join(NEXT_COMMITTED), self.dir.join(COMMITTED)) {
+            // On btrfs, even this needs a part of the quota. The checkpoint counts with an older witness too.
+            Err(error) if is_full(&error) && holds_checkpoint(&self.dir)? => Ok(()),
+            renamed => renamed.and_then(|()| self.folder.sync_all()),
+        }
     }
 }
 
@@ -262,7 +265,7 @@ pub(super) fn let_go(file: &File, pace: &Pace) -> io::Result<()> {
 /// Deletes a folder in the same way.
 pub(super) fn remove(folder: &Path, pace: &Pace) -> io::Result<()> {
     for (path, _) in entries(folder, folder.metadata()?.dev()).filter(|(_, it)| it.is_file()) {
-        let_go(&File::options().write(true).open(path)?, pace)?;
+        let_go(&patiently(|| File::options().write(true).open(&path))?, pace)?;
     }
     remove_at_once(folder)
 }

@@ -20,7 +20,7 @@ use kvd_core::codec::{decode_meta, encode_meta};
 
 use super::keys::{self, Name};
 use super::{Bulk, SledStore};
-use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk, is_unreadable};
+use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk, is_unreadable, patiently};
 
 pub(super) const MIRROR: &str = "mirror";
 const NEXT_MIRROR: &str = "mirror.tmp";
@@ -120,7 +120,7 @@ fn read(
 ) -> io::Result<Option<Mirror>> {
     let mut found = None::<Mirror>;
     let mut scan = || -> io::Result<()> {
-        let file = File::open(dir.join(MIRROR))?;
+        let file = patiently(|| File::open(dir.join(MIRROR)))?;
         let end = end.min(file.metadata()?.len());
         let (mut input, mut bytes, mut crc, mut record) = (BufReader::new(file), 0, 0, Vec::new());
         while bytes + 8 < end {

@@ -24,6 +24,7 @@ use super::mirror::{MIRROR, Mirror};
 use super::opening::{self, io_error, refused};
 use super::pace::Pace;
 use super::{Copied, OpenError, Rewrite, SledStore, StoreOptions, failed};
+use crate::fs::is_full;
 
 const COPY: &str = "copy";
 const REBUILT: &str = "rebuilt";
@@ -144,7 +145,7 @@ impl MirroredStore {
     pub fn delete_one(&self) -> Result<bool, StoreError> {
         let unused = self.replaced.lock().extract_if(.., |(_, it)| it.strong_count() == 0).next();
         let Some((file, _)) = unused else { return Ok(false) };
-        device::let_go(&file, &self.folder.pace).map(|()| true).map_err(failed)
+        device::let_go(&file, &self.folder.pace).map(|()| true).map_err(super::refused)
     }
 
     /// Begins to copy sled's file without its garbage. One thread at a time may do that.
@@ -215,6 +216,9 @@ impl MirroredStore {
         let old = self.sled();
         let replaced = (old.device.data().map_err(failed)?, Arc::downgrade(&old));
         if let Err(error) = move_to(&mut new, self.dir()) {
+            if is_full(&error) && !old.device.is_deleted() {
+                return Err(StoreError::NoSpace);
+            }
             // It is unknown which of the two files the next start will find, so neither may take a commit.
             old.failed.store(true, Ordering::Release);
             return Err(StoreError::Failed(error.to_string()));

@@ -8,6 +8,8 @@
 //! ```
 //! Without bytes for growth, a member is low on space. Below the critical bytes it accepts no entries.
 
+use crate::fs::Shortage;
+
 /// The smallest size in production: half a segment of sled.
 pub const GRAIN_BYTES: u64 = 256 << 10;
 
@@ -43,6 +45,8 @@ pub struct Volume {
     pub own_bytes: u64,
     /// The part of those that is ballast.
     pub ballast_bytes: u64,
+    /// What limits the member there, if not the free bytes that the volume states.
+    pub shortage: Option<Shortage>,
 }
 
 impl Volume {
@@ -191,6 +195,8 @@ pub struct Room {
     pub low_bytes: u64,
     /// Whether that volume has only the log.
     pub is_of_log: bool,
+    /// See [`Volume::shortage`].
+    pub shortage: Option<Shortage>,
     /// Bytes for a copy that frees space. It may take all, the ballast too: without that copy, the member would stay
     /// full for good.
     pub freeing_bytes: u64,
@@ -218,17 +224,28 @@ impl Room {
         let deletable = state.free_bytes.saturating_sub(plan.critical_bytes()) / 17 * 16;
         let undeletable_bytes = removal.tombstone_bytes.saturating_sub(deletable);
         let room = |volume: Volume, low_bytes: u64, is_of_log| {
-            let free_bytes = volume.free_bytes;
+            let Volume { free_bytes, shortage, .. } = volume;
             let is_above =
                 |limit: u64, level| free_bytes > limit + u64::from(before <= level) * grain;
             let level = if !is_above(plan.critical_bytes(), Level::Critical) {
                 Level::Critical
-            } else if !is_above(low_bytes, Level::Low) {
+            } else if !is_above(low_bytes, Level::Low)
+                || shortage.is_some_and(|it| it != Shortage::Quota)
+            {
                 Level::Low
             } else {
                 Level::Plenty
             };
-            Self { plan, level, free_bytes, low_bytes, is_of_log, freeing_bytes, undeletable_bytes }
+            Self {
+                plan,
+                level,
+                free_bytes,
+                low_bytes,
+                is_of_log,
+                shortage,
+                freeing_bytes,
+                undeletable_bytes,
+            }
         };
         let of_state = room(state, plan.low_bytes(removal), false);
         let of_log = log.map(|log| room(log, plan.low_bytes_of_log(), true));
@@ -282,7 +299,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn room(size: u64, own_bytes: u64, before: Level) -> Room {
-        let volume = Volume { free_bytes: size - own_bytes, own_bytes, ballast_bytes: 0 };
+        let volume = Volume { free_bytes: size - own_bytes, own_bytes, ..Volume::default() };
         Room::assess(GRAIN_BYTES, volume, None, Removal::default(), before)
     }
 
@@ -302,7 +319,7 @@ mod tests {
 
     #[test]
     fn the_tombstones_of_all_keys_stay_free() {
-        let volume = Volume { free_bytes: 100 * MIB, own_bytes: 412 * MIB, ballast_bytes: 0 };
+        let volume = Volume { free_bytes: 100 * MIB, own_bytes: 412 * MIB, ..Volume::default() };
         let level = |tombstones: u64| {
             let removal = Removal { tombstone_bytes: tombstones * MIB, mark_bytes: 10 * MIB };
             Room::assess(GRAIN_BYTES, volume, None, removal, Level::Plenty).level
@@ -317,8 +334,8 @@ mod tests {
 
     #[test]
     fn a_small_volume_of_the_log_makes_no_small_files() {
-        let state = Volume { free_bytes: 100 << 30, own_bytes: 0, ballast_bytes: 0 };
-        let log = Volume { free_bytes: 2 * MIB, own_bytes: 30 * MIB, ballast_bytes: 0 };
+        let state = Volume { free_bytes: 100 << 30, own_bytes: 0, ..Volume::default() };
+        let log = Volume { free_bytes: 2 * MIB, own_bytes: 30 * MIB, ..Volume::default() };
         let room = Room::assess(GRAIN_BYTES, state, Some(log), Removal::default(), Level::Plenty);
         assert!(room.is_of_log && room.level == Level::Critical);
         assert_eq!(room.plan.copy_bytes(), Plan::AMPLE.copy_bytes());
@@ -327,7 +344,8 @@ mod tests {
 
     #[test]
     fn a_full_member_has_its_ballast_to_free_space() {
-        let full = Volume { free_bytes: MIB, own_bytes: 77 * MIB, ballast_bytes: 4 * MIB };
+        let full =
+            Volume { free_bytes: MIB, own_bytes: 77 * MIB, ballast_bytes: 4 * MIB, shortage: None };
         let room = Room::assess(GRAIN_BYTES, full, None, Removal::default(), Level::Plenty);
         assert_eq!((room.entry_bytes(), room.freeing_bytes), (0, 4 * MIB));
     }

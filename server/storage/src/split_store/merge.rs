@@ -13,8 +13,9 @@ use kvd_core::checkpoint::{BlockId, CheckpointStore as _, StoreError};
 use kvd_core::codec::Format;
 use kvd_core::mvcc::OutlinedBlock;
 
-use super::{SplitStore, failed, file};
+use super::{SplitStore, file};
 use crate::fs::OpenMode;
+use crate::sled_store::refused;
 use crate::space::{Plan, stored};
 
 /// Number of small files of about the same size that are merged. A value is copied once for each such factor by which
@@ -125,7 +126,7 @@ impl SplitStore {
         };
         match shorten() {
             Ok(1..) => {}
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(refused(error)),
             _ => {
                 if let Some(folder) = path.parent().filter(|_| file::is_shard(number)) {
                     // Files of other programs may keep it.

@@ -114,7 +114,8 @@ impl Disk for SimDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        Ok(self.state().free())
+        let state = self.state();
+        Ok(if state.hides_capacity { 1 << 60 } else { state.free() })
     }
 
     /// A simulated device has the files of only one member.

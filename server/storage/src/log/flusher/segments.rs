@@ -4,10 +4,13 @@
 //! is faster than extending it, and writes no metadata.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::MutexGuard;
+
 use super::{Active, Flusher, has_space};
-use crate::fs::OpenMode;
+use crate::fs::{OpenMode, Shortage};
 use crate::log::LogError;
 use crate::log::contents::index_of;
 use crate::log::frame::{FrameBuilder, Life, SECTOR, SECTOR_BYTES, frame_bytes};
@@ -87,6 +90,9 @@ impl Flusher {
         if seq == active || oldest.index_max > purged {
             return Ok(false);
         }
+        if MutexGuard::unlocked(&mut memory, || self.lacks_descriptors()) {
+            return Ok(false);
+        }
         assert_ne!(memory.contents.first_segment(), Some(seq), "the segment has a live entry");
         let Some(segment) = memory.segments.remove(&seq) else { return Ok(false) };
         drop(memory);
@@ -104,7 +110,7 @@ impl Flusher {
 
     /// If asked to, copies each segment that has lost its name from the open file. Nothing else is written meanwhile.
     pub(super) fn restore_deleted(&mut self) -> Result<(), LogError> {
-        if !std::mem::take(&mut self.shared.memory().may_lack_files) {
+        if !std::mem::take(&mut self.shared.memory().may_lack_files) || self.lacks_descriptors() {
             return Ok(());
         }
         // An operator who deletes the whole folder means it.
@@ -144,8 +150,14 @@ impl Flusher {
         // The first one may have been extended for an entry that waits.
         let mut later = self.spares.iter().enumerate().skip(usize::from(self.starved));
         let at = later.find(|(_, spare)| spare.file_bytes > bytes_max).map(|(at, _)| at);
+        let at = at.filter(|_| !self.lacks_descriptors());
         let Some(spare) = at.and_then(|at| self.spares.remove(at)) else { return Ok(false) };
         self.remove(spare.seq).map(|()| true)
+    }
+
+    /// Entries need no descriptor, so they must not wait behind upkeep that does.
+    fn lacks_descriptors(&self) -> bool {
+        self.folder.disk.shortage() == Some(Shortage::Descriptors)
     }
 
     /// The length of a new segment.
@@ -171,7 +183,9 @@ impl Flusher {
             return self.remove(seq);
         }
         file.sync_data().map_err(describe)?;
-        self.folder.rename(&path, self.next_seq)?;
+        if !self.rename_to_spare(&path)? {
+            return Ok(());
+        }
         let (file, file_bytes) = (segment.file, segment.file_bytes);
         self.spares.push_back(Spare {
             seq: self.next_seq,
@@ -183,9 +197,19 @@ impl Flusher {
         Ok(())
     }
 
+    /// Gives a file the next number. If even that lacks space, as under a quota of btrfs, removes it and returns false.
+    fn rename_to_spare(&self, path: &Path) -> Result<bool, LogError> {
+        let renamed = self.folder.disk.rename(path, &self.folder.segment(self.next_seq));
+        let is_renamed = has_space(renamed, |source| failed("rename", path, source))?;
+        if !is_renamed {
+            self.folder.remove(path)?;
+        }
+        self.folder.sync().map(|()| is_renamed)
+    }
+
     /// Fills a piece of a new spare if one is missing. Returns whether it did.
     pub(super) fn prepare_piece(&mut self) -> Result<bool, LogError> {
-        if self.spares.len() >= self.options.spares {
+        if self.spares.len() >= self.options.spares || self.lacks_descriptors() {
             return Ok(false);
         }
         self.fill_piece()
@@ -219,7 +243,9 @@ impl Flusher {
             // The sequence number is assigned only now: a file that was recycled meanwhile is used earlier, and
             // recovery reads in this order.
             let seq = self.next_seq;
-            self.folder.rename(&path, seq)?;
+            if !self.rename_to_spare(&path)? {
+                return Ok(false);
+            }
             self.next_seq += 1;
             self.spares.push_back(filling.into_spare(seq));
         }
