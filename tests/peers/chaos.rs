@@ -41,7 +41,10 @@ fn an_operator_changes_the_members() -> Result<()> {
 
 #[test]
 fn an_operator_restarts_members_and_mixes_up_their_folders() -> Result<()> {
-    operate("--faults=restart,restart-wrong-list,pause-majority,pause-all,data,log", &["refused: "])
+    operate(
+        "--faults=restart,restart-wrong-list,pause-majority,pause-all,data,log,sectors",
+        &["refused: "],
+    )
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub enum Fault {
     LogMove,
     /// A bit flips in each segment of the logs of a quorum, which its members must repair.
     LogDamage,
+    /// Sectors go bad in the states of all members at once, which they must repair.
+    Sectors,
     /// A member's peer port accepts calls, and answers none.
     Swallow,
     /// The store is filled to its quota, and space is freed again.

@@ -254,7 +254,7 @@ impl Orders {
                 ensure!(self.kvctl().is_file(), "it needs {}", self.kvctl().display());
                 Ok(())
             }
-            Fault::LogDamage if !self.is_kvd => bail!("it needs kvd as --server"),
+            Fault::LogDamage | Fault::Sectors if !self.is_kvd => bail!("it needs kvd as --server"),
             Fault::Swallow => {
                 let mut all =
                     self.settings.faults.iter().filter_map(|it| Fault::named(it)).flatten();

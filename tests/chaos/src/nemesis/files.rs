@@ -1,4 +1,4 @@
-//! Damages a file of a stopped member. It knows no program's layout, except that logs lie in a directory `wal`, and
+//! Damages a file of a stopped member. A flip and a cut know no program's layout, except that logs lie in a directory `wal`, and
 //! that files with `broken` in their path were set aside.
 
 use std::fs::{self, File};
@@ -30,6 +30,29 @@ pub(super) fn cut(data_dir: &Path, random: &mut StdRng) -> anyhow::Result<String
     file.set_len(at)?;
     file.sync_all()?;
     Ok(format!("{name} after {at} bytes"))
+}
+
+/// Turns a sector into zeros or other bytes in sled's file of a state of kvd, and if asked to, in each file of blocks.
+pub(super) fn spoil_state(
+    data_dir: &Path,
+    has_values: bool,
+    random: &mut StdRng,
+) -> anyhow::Result<()> {
+    let mut names = Vec::new();
+    list(data_dir, Path::new(""), &mut names)?;
+    names.retain(|it| it.ends_with("db") || has_values && it.iter().any(|part| part == "values"));
+    names.sort_unstable();
+    anyhow::ensure!(!names.is_empty(), "{} has no state", data_dir.display());
+    for name in names {
+        let mut file = File::options().read(true).write(true).open(data_dir.join(name))?;
+        let (used, mut sector) = (used_bytes(&mut file)?, [0; 4096]);
+        let at = random.random_range(0..used.max(1)) / 4096 * 4096;
+        if random.random() {
+            random.fill(&mut sector);
+        }
+        file.write_all_at(&sector[..sector.len().min((used - at).try_into()?)], at)?;
+    }
+    Ok(())
 }
 
 /// A file with its name, and a position in its data. The log and the newest bytes are each chosen half of the time.

@@ -10,6 +10,7 @@ use kvd_kit::programs;
 
 use super::{Nemesis, Refusal};
 use crate::cluster::flags;
+use crate::nemesis::files;
 
 /// Writes between a copy of a folder and its use.
 const WRITES_BETWEEN: u64 = 100;
@@ -94,6 +95,20 @@ impl Nemesis<'_> {
         fs::rename(&away, &home)?;
         *self.member(at).arguments_mut() = before;
         self.start(at).context("after the move back")
+    }
+
+    /// Damages all members at once, so that none has an intact state to send.
+    pub(super) fn damage_states(&mut self, order: &[usize]) -> Result<()> {
+        for &at in order {
+            // A stop makes a checkpoint.
+            self.member(at).terminate()?;
+        }
+        for (position, &at) in order.iter().enumerate() {
+            let data_dir = self.member(at).data_dir().to_owned();
+            // One member keeps its values, or the run could rightly lose some.
+            files::spoil_state(&data_dir, position > 0, &mut self.random)?;
+        }
+        order.iter().try_for_each(|at| self.member(*at).spawn())
     }
 
     /// Damages a quorum at once, so that no leader can help.

@@ -65,6 +65,7 @@ impl Nemesis<'_> {
             }
             Fault::DataMove => self.relocate(at, "", "data-dir")?,
             Fault::LogMove => self.relocate(at, "member/wal", "wal-dir")?,
+            Fault::Sectors => self.damage_states(order)?,
             Fault::LogDamage => self.damage_logs(order)?,
             Fault::Restore | Fault::RestoreUnraised => self.restore(at, fault == Fault::Restore)?,
             Fault::ForceInTurn => return self.force(order, 1),
