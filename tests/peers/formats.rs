@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use kvd_client::proto::etcdserverpb::MemberAddRequest;
+use kvd_client::proto::etcdserverpb::{CompactionRequest, MemberAddRequest};
 use kvd_client::{Op, Txn};
 use kvd_kit::cluster::{Cluster, Member, Program, memory_folder};
 use kvd_kit::programs::Etcd;
@@ -14,6 +14,7 @@ use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::forget_log;
 use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::snapshot::{restore, run};
+use kvd_tests::values::{noise, object, state_dir, value_files};
 
 use super::upgrade::install;
 
@@ -153,4 +154,50 @@ fn quotas_change_the_format() -> Result<()> {
     RELEASES.into_iter().try_for_each(|commit| {
         Refusal::of(&released(commit)?, member.arguments(), None)?.ensure_says(&["format 3"])
     })
+}
+
+#[test]
+fn shards_are_converted_once_all_members_are_upgraded() -> Result<()> {
+    let (old, new) = (released("e0150d2")?, programs::kvd()?);
+    let mut cluster =
+        Cluster::start_in_memory(&Program::Kvd(old.clone()), 3, &SHORT_LOG.map(str::to_owned))?;
+    let (endpoints, caller) = (cluster.endpoints(), Caller::new(&cluster.endpoints())?);
+    // Overwrites every so many keys, and compacts.
+    let write = |step| {
+        let mut revision = caller.put("large", object(step as u64))?;
+        for batch in 0..120 {
+            let puts =
+                (0..120).step_by(step).map(|at| Op::put(format!("{batch}/{at}"), noise(1900)));
+            revision =
+                caller.run(async |it| it.commit(puts.fold(Txn::new(), Txn::then)).await)?.revision;
+        }
+        caller.run(async |it| it.compact(CompactionRequest { revision, physical: true }).await)?;
+        forget_log(&endpoints[0])?;
+        caller.ensure_same_hashes()
+    };
+    let restart = |member: &mut Member, program: &Path| {
+        member.set_program(programs::command(program));
+        member.restart()?;
+        ensure!(!member.log().iter().any(|it| it.contains("set aside")), "{}", member.tail());
+        Ok(())
+    };
+    let data_dir = cluster.member(0).data_dir().to_owned();
+    let has_shards = || anyhow::Ok(fs::read_dir(state_dir(&data_dir)?.join("shards"))?.count() > 0);
+    write(1)?;
+    for (program, step) in [(&new, 17), (&old, 59), (&new, 61)] {
+        restart(cluster.member(0), program)?;
+        write(step)?;
+        ensure!(has_shards()? && format(&data_dir)? == "format 5");
+    }
+    (1..3).try_for_each(|member| restart(cluster.member(member), &new))?;
+    // Each kill comes just after the conversion has begun another file.
+    for _ in 0..3 {
+        let before = value_files(&data_dir)?;
+        wait::until("it converts", || Ok(value_files(&data_dir)? != before || !has_shards()?))?;
+        restart(cluster.member(0), &new)?;
+    }
+    wait::until("the shards are gone", || Ok(!has_shards()?))?;
+    write(60)?;
+    cluster.member(0).terminate()?;
+    Refusal::of(&old, cluster.member(0).arguments(), None)?.ensure_says(&["format 6"])
 }

@@ -228,7 +228,11 @@ fn values_are_compressed_after_the_upgrade_and_can_return_to_a91b04f() -> Result
             .try_for_each(|number| caller.put(&format!("o/{number:02}"), object(number)).map(drop))
     };
     let format_file = cluster.members()[0].data_dir().join("member/FORMAT");
-    let is_compressed = || Ok(std::fs::read_to_string(&format_file)?.contains("format 4\n"));
+    let is_compressed = || {
+        let text = std::fs::read_to_string(&format_file)?;
+        // The first checkpoint with such a value raises it again.
+        Ok(text.contains("format 4\n") || text.contains("format 6\n"))
+    };
     write(0)?;
     install(&programs::kvd()?, &installed)?;
     restart_all(&mut cluster)?;

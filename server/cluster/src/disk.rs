@@ -139,8 +139,16 @@ impl LoopDisk {
 
     /// Mounts it again after a cut; no program may use it any more.
     pub fn restore_power(&self) -> anyhow::Result<()> {
+        self.change_device(|_| Ok(()))
+    }
+
+    /// Unmounts it while a function changes the file of its device; no program may use it.
+    pub fn change_device(
+        &self,
+        change: impl FnOnce(&Path) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         run(Command::new("umount").arg(&self.mount))?;
-        self.attach()
+        change(&self.image).and(self.attach())
     }
 
     /// Fills it to the last byte with another file.
