@@ -35,8 +35,7 @@ async fn a_namespace_is_all_there_is() -> Result<()> {
         part.range(RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() });
     let kvs = kvs.await?.kvs;
     assert_eq!(kvs.iter().map(|kv| &kv.key[..]).collect::<Vec<_>>(), [b"k"]);
-    let update = timeout(TIMEOUT, watch.next()).await?.context("it goes on")??;
-    let Update::Events { events, .. } = update else { anyhow::bail!("{update:?}") };
+    let events = next_events(&mut watch).await?;
     assert_eq!(events[0].kv.as_ref().context("an event has a key")?.key, "k");
     let put = kvd_client::proto::etcdserverpb::PutRequest {
         key: "held".into(),
@@ -117,8 +116,7 @@ async fn a_prefix_is_read_watched_and_deleted() -> Result<()> {
     client.put("q", "another").await?;
     client.put_with_lease("p/1", "leased", lease).await?;
     client.put("p/2", "two").await?;
-    let update = timeout(TIMEOUT, watch.next()).await?.context("it goes on")??;
-    let Update::Events { events, .. } = update else { anyhow::bail!("{update:?}") };
+    let events = next_events(&mut watch).await?;
     let first = events[0].kv.as_ref().context("an event has a key")?;
     assert_eq!((&first.key[..], first.lease), (&b"p/1"[..], lease));
     let found = client.get_prefix("p/").await?;
@@ -127,6 +125,21 @@ async fn a_prefix_is_read_watched_and_deleted() -> Result<()> {
     assert_eq!(client.delete_prefix("p/").await?, 2);
     assert_eq!(client.delete_prefix("").await?, 1);
     Ok(())
+}
+
+/// On a slow machine, a report of progress may come first.
+async fn next_events(
+    watch: &mut kvd_client::Watch,
+) -> Result<Vec<kvd_client::proto::mvccpb::Event>> {
+    let next = async {
+        loop {
+            match watch.next().await.context("it goes on")?? {
+                Update::Events { events, .. } => return Ok(events),
+                other => anyhow::ensure!(matches!(other, Update::Progress { .. }), "{other:?}"),
+            }
+        }
+    };
+    timeout(TIMEOUT, next).await?
 }
 
 /// The example of the README.

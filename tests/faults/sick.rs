@@ -96,7 +96,9 @@ fn a_log_that_is_not_read_stops_no_request_and_loses_no_line() -> anyhow::Result
     }
     ensure!(ask(url, "GET", "/readyz", "")?.status == 200, "the member is not ready");
     let lines = BufReader::new(pipe).lines().map_while(Result::ok);
-    let mut puts = lines.filter(|line| line.contains("\"Put\""));
+    // The warning about a slow request names the call too.
+    let mut puts =
+        lines.filter(|line| line.contains("\"Put\"") && line.contains("\"msg\":\"write\""));
     let last = puts.nth(WRITES - 1).context("the pipe stays open")?;
     ensure!(last.contains(&format!("{:0500}", WRITES - 1)), "{last}");
     Ok(())
