@@ -138,6 +138,25 @@ fn a_single_member_loses_only_the_damaged_value() -> Result<()> {
     run_all(&cluster, &[&format!("compact {revision}"), "endpoint damage", &save])
 }
 
+/// Two bytes, because a single bit is corrected.
+#[test]
+fn a_small_value_that_is_wrong_in_all_copies_costs_no_other() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    for (path, mut bytes) in pictures(&cluster)?.into_iter().filter(|it| !it.0.ends_with("ballast"))
+    {
+        while let Some(at) = bytes.windows(8).position(|it| it == b"<SMALL2>") {
+            bytes[at..at + 2].copy_from_slice(b"!?");
+        }
+        fs::write(path, bytes)?;
+    }
+    start_all(&mut cluster)?;
+    let said = kvctl(&cluster.endpoints(), "get small2")?.1;
+    ensure!(said.contains("is lost") && caller.get("small1")?.is_some(), "{said}");
+    run_all(&cluster, &["endpoint hashkv"])?;
+    assert_eq!(metric(&cluster.endpoints()[0], "kvd_damage_lost_values")?, Some(1));
+    Ok(())
+}
+
 #[test]
 fn a_snapshot_and_a_migration_can_leave_a_lost_value_out() -> Result<()> {
     let (mut cluster, caller) = stopped(1)?;

@@ -207,7 +207,7 @@ pub trait CheckpointStore: Send + Sync {
         Ok(self.some_blocks(&[id])?.pop().flatten())
     }
 
-    /// The outline of a damaged block of small records, and what is left of its bytes; `None` if it has no outline.
+    /// The outline of a damaged block, and what is left of its bytes; `None` if it has no outline.
     fn remains(&self, _id: BlockId) -> Result<Option<(Bytes, Bytes)>, StoreError> {
         Ok(None)
     }

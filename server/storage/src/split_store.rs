@@ -33,6 +33,7 @@ use kvd_core::checkpoint::{
 };
 use kvd_core::codec::{Format, Marks};
 use kvd_core::mutants::{Mutant, active};
+use kvd_core::mvcc::OutlinedBlock;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use self::catalog::Usage;
@@ -253,15 +254,15 @@ impl CheckpointStore for SplitStore {
 
     fn remains(&self, id: BlockId) -> Result<Option<(Bytes, Bytes)>, StoreError> {
         let found = self.catalog().locate(id).map(|(file, place)| (Arc::clone(file), place));
-        let Some((file, place)) = found else { return Ok(None) };
+        let Some((file, place)) = found else {
+            return Ok(self.inner.block(id).ok().flatten().and_then(OutlinedBlock::split_remains));
+        };
         // A start could not read a shard past its damage.
         if file.is_outdated() {
             file.note_damage();
         }
         match file.outline(place, &mut Window::default()) {
-            Ok(Some(outline)) if place.small_records > 0 => {
-                Ok(Some((outline, file.read(place.block)?)))
-            }
+            Ok(Some(outline)) => Ok(Some((outline, file.read(place.block)?))),
             Ok(_) | Err(StoreError::Corrupt(_)) => Ok(None),
             Err(error) => Err(error),
         }

@@ -6,6 +6,9 @@
 //! Numbers are big-endian. Names are those of `keys`, with the sequence zero for rows. Each checksum continues the one
 //! before. A checkpoint ends with its meta, and is written after sled has committed it. So the mirror is never ahead, and
 //! if an earlier release has ignored it, it is only outdated.
+//!
+//! A block follows a record with its outline, whose name begins with `o`. So a value that is wrong in both copies
+//! costs no other.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,8 +18,9 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use crc32c::crc32c_append;
-use kvd_core::checkpoint::{Checkpoint, CheckpointStore as _, Meta, StoreError};
+use kvd_core::checkpoint::{BlockId, Checkpoint, CheckpointStore as _, Meta, StoreError};
 use kvd_core::codec::{decode_meta, encode_meta};
+use kvd_core::mvcc::OutlinedBlock;
 
 use super::keys::{self, Name};
 use super::{Bulk, SledStore};
@@ -25,16 +29,19 @@ use crate::fs::{Disk as _, DiskFile, OpenMode, RealDisk, is_unreadable, patientl
 pub(super) const MIRROR: &str = "mirror";
 const NEXT_MIRROR: &str = "mirror.tmp";
 
+const OUTLINE: u8 = b'o';
 const DELETED: u32 = u32::MAX;
 
 /// The intact part of a mirror.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Mirror {
     /// Its last checkpoint.
     pub(super) meta: Meta,
     pub(super) bytes: u64,
     /// Bytes of its first checkpoint.
     pub(super) base_bytes: u64,
+    /// Whether it has only the remains of some blocks.
+    pub(super) is_damaged: bool,
     crc: u32,
 }
 
@@ -54,13 +61,13 @@ impl Mirror {
             store.blocks(&mut |id, block| {
                 room = room.and_then(|room| room.checked_sub(block.len() as u64));
                 room.ok_or(StoreError::NoSpace)?;
-                out.push(&keys::block(id), Some(&block))
+                out.block(id, block)
             })?;
             store.rows(&mut |table, id, row| out.push(&keys::row(table, &id, 0), Some(&row)))?;
             let (bytes, crc) = out.finish(&meta)?;
             disk.rename(next, Path::new(MIRROR)).map_err(unwritten)?;
             disk.sync_dir(Path::new("")).map_err(unsynced)?;
-            Ok(Some(Self { meta, bytes, base_bytes: bytes, crc }))
+            Ok(Some(Self { meta, bytes, base_bytes: bytes, is_damaged: false, crc }))
         };
         let _usually_absent = disk.remove_file(next);
         let written = write().inspect_err(|_| drop(disk.remove_file(next)));
@@ -76,7 +83,7 @@ impl Mirror {
         let mut out = Output::new(store, MIRROR, OpenMode::Write, (self.bytes, self.crc))?;
         checkpoint.freed.iter().flatten().try_for_each(|id| out.push(&keys::block(*id), None))?;
         for (id, block) in &checkpoint.blocks {
-            out.push(&keys::block(*id), Some(&block.encode()))?;
+            out.block(*id, block.encode())?;
         }
         for (table, id, row) in &checkpoint.rows {
             out.push(&keys::row(*table, id, 0), row.as_deref())?;
@@ -94,7 +101,7 @@ impl Mirror {
             }
             None => drop(records.remove(name)),
         });
-        if found.map_err(unsynced)?.as_ref() != Some(self) {
+        if found.map_err(unsynced)?.map(|it| it.crc) != Some(self.crc) {
             return Err(StoreError::Corrupt("sled's file and its mirror are damaged".to_owned()));
         }
         let flush_bytes = empty.plan().flush_bytes();
@@ -112,7 +119,7 @@ impl Mirror {
     }
 }
 
-/// Visits the blocks and rows up to an offset, or up to the first damage.
+/// Visits the blocks and rows up to an offset, or up to damage outside a block.
 fn read(
     dir: &Path,
     end: u64,
@@ -123,6 +130,7 @@ fn read(
         let file = patiently(|| File::open(dir.join(MIRROR)))?;
         let end = end.min(file.metadata()?.len());
         let (mut input, mut bytes, mut crc, mut record) = (BufReader::new(file), 0, 0, Vec::new());
+        let (mut outline, mut is_damaged) = (None::<(Vec<u8>, Vec<u8>)>, false);
         while bytes + 8 < end {
             let mut head = [0; 8];
             input.read_exact(&mut head)?;
@@ -134,13 +142,21 @@ fn read(
             }
             record.resize(length + 4, 0);
             input.read_exact(&mut record)?;
-            crc = crc32c_append(crc32c_append(crc, &head), &record[..length]);
+            let expected = crc32c_append(crc32c_append(crc, &head), &record[..length]);
+            // The next record verifies this number, and so the length.
+            crc = (&record[length..]).get_u32();
+            let before = outline.take();
             match record[..length].split_at(name) {
-                _ if record[length..] != crc.to_be_bytes() => break,
+                (_, damaged) if crc != expected => {
+                    let Some((name, outline)) = before else { break };
+                    each(&name, Some(&OutlinedBlock::join_remains(&outline, damaged)));
+                    is_damaged = true;
+                }
+                ([OUTLINE, name @ ..], rest) => outline = Some((name.to_vec(), rest.to_vec())),
                 ([keys::META, ..], meta) => {
                     let Ok(meta) = decode_meta(Bytes::copy_from_slice(meta)) else { break };
                     let base_bytes = found.as_ref().map_or(bytes, |it| it.base_bytes);
-                    found = Some(Mirror { meta, bytes, base_bytes, crc });
+                    found = Some(Mirror { meta, bytes, base_bytes, is_damaged, crc });
                 }
                 (name, rest) => each(name, (content != DELETED).then_some(rest)),
             }
@@ -181,6 +197,14 @@ impl<'a> Output<'a> {
             written,
             crc,
         })
+    }
+
+    fn block(&mut self, id: BlockId, block: Bytes) -> Result<(), StoreError> {
+        let name = keys::block(id);
+        if let Ok(OutlinedBlock { outline, .. }) = OutlinedBlock::read(id, block.clone()) {
+            self.push(&[&[OUTLINE], &name[..]].concat(), Some(&outline))?;
+        }
+        self.push(&name, Some(&block))
     }
 
     fn push(&mut self, name: &[u8], content: Option<&[u8]>) -> Result<(), StoreError> {

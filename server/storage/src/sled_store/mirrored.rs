@@ -91,7 +91,7 @@ impl MirroredStore {
 
     fn with(sled: SledStore, mirror: Option<Mirror>) -> Result<Self, StoreError> {
         let meta = sled.meta()?;
-        let mirror = mirror.filter(|mirror| Some(&mirror.meta) == meta.as_ref());
+        let mirror = mirror.filter(|it| Some(&it.meta) == meta.as_ref() && !it.is_damaged);
         let mut writer = Writer { mirror, blocks_max: u64::MAX };
         if writer.mirror.is_none() {
             writer.renew(&sled)?;
@@ -131,7 +131,7 @@ impl MirroredStore {
     pub fn verify_mirror(&self) -> Result<(), StoreError> {
         // The caller has a low priority, so commits must not wait for this read.
         let before = self.writer.lock().mirror.clone();
-        let found = Mirror::find(self.dir()).map_err(failed)?;
+        let found = Mirror::find(self.dir()).map_err(failed)?.filter(|it| !it.is_damaged);
         if found.map(|it| it.meta.sequence) >= before.map(|it| it.meta.sequence) {
             return Ok(());
         }
@@ -262,27 +262,25 @@ fn recover(
     let (witnessed, mirrored) =
         (device::witnessed(dir).map_err(at)?, mirror.map(|it| it.meta.sequence));
     let bytes_of = |name| dir.join(name).metadata().map_or(0, |file| file.len());
-    let is_whole =
+    let is_current =
         |it: &&Mirror| witnessed.map_or(it.bytes == bytes_of(MIRROR), |_| mirrored >= witnessed);
     let open = |dir: &Path| opening::open(dir, options.clone(), witnessed.max(mirrored));
-    let other = match mirror.filter(is_whole) {
-        Some(mirror) => match open(dir) {
-            Err(error @ OpenError::Broken { .. }) => {
-                rebuild(dir, options.clone(), mirror, &error).map_err(|error| refused(dir, error))
-            }
-            opened => return opened,
-        },
-        None if bytes_of(DATA) == 0 => return open(dir),
-        None if (options.room)(bytes_of(DATA) + 2 * (options.plan)().spare_bytes()) => {
-            device::copy(dir, &scratch, DATA).map_err(at).and_then(|()| open(&scratch))
+    let mirror = mirror.filter(is_current);
+    let opened = if mirror.is_some_and(|it| !it.is_damaged) || bytes_of(DATA) == 0 {
+        open(dir)
+    } else if (options.room)(bytes_of(DATA) + 2 * (options.plan)().spare_bytes()) {
+        device::copy(dir, &scratch, DATA).map_err(at).and_then(|()| open(&scratch))
+    } else {
+        // Only a running member can free space.
+        tracing::warn!("the disk has no room for a copy of sled's file, so it is opened in place");
+        open(dir)
+    };
+    let other = match (opened, mirror) {
+        (Ok(sled), _) if sled.dir == dir => return Ok(sled),
+        (Err(error @ OpenError::Broken { .. }), Some(mirror)) => {
+            rebuild(dir, options.clone(), mirror, &error).map_err(|error| refused(dir, error))
         }
-        None => {
-            // Only a running member can free space.
-            tracing::warn!(
-                "the disk has no room for a copy of sled's file, so it is opened in place"
-            );
-            return open(dir);
-        }
+        (opened, _) => opened,
     };
     let moved = other.and_then(|mut sled| move_to(&mut sled, dir).map(|()| sled).map_err(at));
     let _deleted_later = device::remove_at_once(&scratch);
@@ -296,6 +294,7 @@ fn rebuild(
     cause: &dyn std::fmt::Display,
 ) -> Result<SledStore, StoreError> {
     tracing::warn!(%cause, "sled's file is damaged, and is rebuilt from its mirror");
+    let _usually_absent = device::remove_at_once(&dir.join(REBUILT));
     mirror.fill(dir, SledStore::open(&dir.join(REBUILT), options)?)
 }
 

@@ -7,6 +7,7 @@
 //!   small   version 1 | for each record, in varints: main - the one before | 2 * sub + tombstone | plain bytes |
 //!           bytes that its key shares with the one before | length and bytes of the rest |
 //!           for a put: main - create revision | version | lease | live hash 8
+//!   remains version 1 | length and bytes of an outline | length and bytes of its damaged block
 //! ```
 //!
 //! The block's id says with which change it begins, and the store has the checksum.
@@ -30,6 +31,9 @@ use crate::outcome::Fatal;
 /// The first bytes of the outlines of a large and of a small block; no block has these versions.
 const OUTLINE: u8 = 3;
 const SMALL_OUTLINE: u8 = 4;
+
+/// The first byte of a damaged block that is stored together with its outline.
+const REMAINS: u8 = 5;
 
 /// The most bytes of an outline besides its record.
 const FIELDS_BYTES_MAX: usize = 40;
@@ -67,6 +71,19 @@ impl OutlinedBlock {
     /// The number of small records in an encoded block, unverified; zero if it is large.
     pub fn small_records(block: &[u8]) -> u8 {
         block.get(1).copied().filter(|_| !Self::is_large(block)).unwrap_or(0)
+    }
+
+    /// What a store keeps in place of a damaged block. A start takes it for the outline, and a read for damage.
+    pub fn join_remains(outline: &[u8], damaged: &[u8]) -> Bytes {
+        let mut out = Writer::versioned(REMAINS);
+        [outline, damaged].iter().for_each(|part| out.bytes(part));
+        out.finish()
+    }
+
+    /// The two parts again; `None` for a block.
+    pub fn split_remains(stored: Bytes) -> Option<(Bytes, Bytes)> {
+        let mut input = Reader::versioned(stored, REMAINS).ok()?;
+        input.bytes().ok().zip(input.bytes().ok())
     }
 
     /// Verifies the large block with which these bytes begin, as one of the first checkpoint.
@@ -181,6 +198,8 @@ pub(crate) struct Summary {
 impl Recovered {
     /// Reads a block or an outline.
     pub(crate) fn decode(id: BlockId, bytes: Bytes) -> Result<Self, Fatal> {
+        let bytes =
+            OutlinedBlock::split_remains(bytes.clone()).map_or(bytes, |(outline, _)| outline);
         let decoded = match bytes.first() {
             Some(&OUTLINE) => Outline::decode(id, bytes).and_then(Self::of_outline),
             Some(&SMALL_OUTLINE) => Self::decode_small(id, &bytes),
