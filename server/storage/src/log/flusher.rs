@@ -271,7 +271,11 @@ impl Flusher {
             if self.starved {
                 let make_room = self.shared.hooks().full.clone();
                 make_room.inspect(|make_room| _ = make_room(needed as u64));
-                return Ok(false);
+                return if self.hasten_purge() {
+                    self.write_frame(written, idle)
+                } else {
+                    Ok(false)
+                };
             }
         }
         let Some(life) = self.active.as_ref().map(|active| active.life) else { return Ok(false) };
@@ -462,6 +466,23 @@ mod tests {
         let told = append(&log, 1);
         assert!(flusher.step().is_err() && told.try_recv().unwrap().is_err());
         assert_eq!(open(&disk.crash(1)).0.state().last, None);
+    }
+
+    #[test]
+    fn a_purge_makes_room_for_an_entry_before_it() {
+        let disk = SimDisk::new();
+        let (log, mut flusher) = open(&disk);
+        let large = |index| LogEntry { payload: vec![1; 100_000].into(), ..entry(index) };
+        log.append((1..=5).map(large).collect(), Box::new(drop));
+        drive(&mut flusher);
+        disk.set_free(50_000);
+        log.append(vec![large(6)], Box::new(drop));
+        drive(&mut flusher);
+        assert!(flusher.is_starved());
+        log.purge(entry(4).log_id);
+        drive(&mut flusher);
+        let state = open(&disk.crash(1)).0.state();
+        assert_eq!([state.purged, state.last], [4, 6].map(|it| Some(entry(it).log_id)));
     }
 
     /// File systems that copy on write may lack room to overwrite data, although the file has its length.

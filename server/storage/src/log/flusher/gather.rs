@@ -23,6 +23,19 @@ impl Flusher {
         }
     }
 
+    /// Moves a purge of written entries ahead of other work, and returns whether there was one. That work may wait for
+    /// the very space that the purge frees.
+    pub(super) fn hasten_purge(&self) -> bool {
+        let mut memory = self.shared.memory();
+        let last = self.written.last.filter(|_| memory.queued_truncates == 0);
+        let is_due = |work: &Work| match work {
+            Work::Purge(upto) => Some(*upto) <= last && upto.index.0 <= index_of(last),
+            _ => false,
+        };
+        let at = memory.queue.iter().position(is_due).filter(|at| *at > 0);
+        at.map(|at| memory.queue.make_contiguous()[..=at].rotate_right(1)).is_some()
+    }
+
     /// Bytes of new records that still fit into the segment.
     pub(super) fn room(&self) -> Option<usize> {
         let active = self.active.as_ref()?;

@@ -34,6 +34,9 @@ impl Flusher {
             let (file, from) = (spare.file.as_ref(), spare.file_bytes);
             let extended = fill(file, from, needed).and_then(|()| file.sync_data());
             if !has_space(extended, |source| failed("extend", &path, source))? {
+                // A smaller frame may begin this segment, and its write syncs only its own sectors.
+                let undone = file.set_len(from).and_then(|()| file.sync_data());
+                has_space(undone, |source| failed("shorten", &path, source))?;
                 return Ok(false);
             }
             spare.file_bytes = needed;
