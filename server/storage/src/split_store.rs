@@ -132,12 +132,13 @@ impl SplitStore {
         let inside_bytes = self.catalog().inside_bytes();
         let is_for_file = for_files(&self.options, inside_bytes, &checkpoint.blocks)?;
         let mut blocks = checkpoint.blocks.iter().filter(|(_, it)| is_for_file(it)).peekable();
-        // The blocks of a large delete take little memory only until they are encoded.
-        let file_bytes = (self.options.plan)().slack_bytes();
+        let file_bytes = self.options.file_bytes().min((self.options.plan)().slack_bytes());
         while blocks.peek().is_some() {
             let (mut some, mut bytes) = (Vec::new(), 0);
             while let Some((id, block)) = blocks.next_if(|_| bytes < file_bytes) {
-                bytes += block.encoded_len() as u64;
+                // The blocks of a large delete take memory only now, and their outlines as much again.
+                bytes += block.encoded_len() as u64
+                    * if matches!(block, BlockBytes::Lazy(_)) { 4 } else { 1 };
                 some.push((*id, block.encode()));
             }
             fresh.extend(self.write(some)?);

@@ -261,7 +261,7 @@ impl Reclaim {
     async fn renew_head(&mut self, is_asked: bool) -> Result<bool, ReclaimError> {
         let (head, effort) = (self.sizes().await?.head, effort(self.room(), is_asked));
         let (last, freed) = self.last_head;
-        let is_worth_it = head.is_worth_it(last, effort.plan, self.counted.1 > freed);
+        let is_worth_it = head.is_worth_it(last, self.room().plan, self.counted.1 > freed);
         if !is_asked && (Instant::now() < self.not_before || !is_worth_it) {
             return Ok(false);
         }

@@ -44,6 +44,11 @@ impl StoreOptions {
         })
     }
 
+    /// The most bytes of blocks in one file. It is built in memory, so it follows the memory limit as the cache does.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        (self.plan)().value_file_bytes().min(2 * self.cache_bytes)
+    }
+
     /// Options that never pause and never run out of space.
     #[cfg(feature = "testing")]
     #[must_use]

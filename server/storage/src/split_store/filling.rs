@@ -38,7 +38,7 @@ impl Filling {
     pub fn new(disk: Arc<dyn Disk>, options: StoreOptions, sync_bytes: u64) -> Self {
         Self {
             disk,
-            file_bytes: (options.plan)().value_file_bytes(),
+            file_bytes: options.file_bytes(),
             options,
             sync_bytes,
             waiting: Vec::new(),

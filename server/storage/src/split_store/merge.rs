@@ -16,7 +16,7 @@ use kvd_core::mvcc::OutlinedBlock;
 use super::{SplitStore, file};
 use crate::fs::OpenMode;
 use crate::sled_store::refused;
-use crate::space::{Plan, stored};
+use crate::space::stored;
 
 /// Number of small files of about the same size that are merged. A value is copied once for each such factor by which
 /// its file grows.
@@ -28,8 +28,6 @@ const DELETE_BYTES: u64 = 2 << 20;
 /// How hard a member tries to free space.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    /// The sizes of files.
-    pub plan: Plan,
     /// The most bytes of a copy.
     pub room_bytes: u64,
     /// A file is copied if one in so many of its bytes is dead.
@@ -42,13 +40,8 @@ pub struct Effort {
 
 impl Effort {
     /// For a large volume. Freeing a byte copies at most three.
-    pub const USUAL: Self = Self {
-        plan: Plan::AMPLE,
-        room_bytes: u64::MAX,
-        dead_one_in: 4,
-        files_below: u64::MAX,
-        may_grow: true,
-    };
+    pub const USUAL: Self =
+        Self { room_bytes: u64::MAX, dead_one_in: 4, files_below: u64::MAX, may_grow: true };
 }
 
 /// The result of [`SplitStore::merge`].
@@ -80,15 +73,18 @@ impl SplitStore {
         let converts = effort.may_grow
             && (is_crowded || sizes.iter().any(|file| file.is_outdated))
             && (self.options.raise)(Format::Sixth)? >= Format::Sixth;
-        let ids = match choose(sizes, effort, converts)? {
+        let file_bytes = self.options.file_bytes();
+        let ids = match choose(sizes, effort, file_bytes, converts)? {
             Choice::Pack(files) => return Ok(Merged::Pack(files)),
             Choice::Copy(files) => {
                 let places = &self.catalog().places;
                 places.iter().filter(|it| files.contains(&it.1.file)).map(|it| *it.0).collect()
             }
-            Choice::None if converts && is_crowded => {
-                fitting(self.catalog().inside.iter().map(|(id, it)| (*id, it.bytes)), effort)
-            }
+            Choice::None if converts && is_crowded => fitting(
+                self.catalog().inside.iter().map(|(id, it)| (*id, it.bytes)),
+                effort,
+                file_bytes,
+            ),
             Choice::None => return Ok(Merged::Nothing),
         };
         let merged = match self.read_whole(&ids).and_then(|blocks| self.write(blocks)) {
@@ -196,38 +192,49 @@ enum Choice {
 }
 
 /// The files to rewrite next.
-fn choose(mut files: Vec<Size>, effort: Effort, converts: bool) -> Result<Choice, StoreError> {
+fn choose(
+    mut files: Vec<Size>,
+    effort: Effort,
+    file_bytes: u64,
+    converts: bool,
+) -> Result<Choice, StoreError> {
     // If space is short, the cheapest copies make room for the others.
     files.sort_by_key(|file| file.live);
     let is_due = |it: &&Size| {
         let is_sparse = effort.dead_one_in.saturating_mul(it.bytes - it.live) >= it.bytes;
         let is_old = it.number < effort.files_below || file::is_shard(it.number);
-        it.is_damaged || is_sparse && is_old || converts && it.is_outdated
+        // With their outlines, long keys take twice the space.
+        let is_converted = converts && it.is_outdated && 2 * it.live <= effort.room_bytes;
+        it.is_damaged || is_sparse && is_old || is_converted
     };
     if let Some(&Size { needs_packing, .. }) = files.iter().find(is_due) {
         let alike = files.iter().filter(is_due).filter(|it| it.needs_packing == needs_packing);
-        return match fitting(alike.map(|file| (file.number, file.live)), effort) {
+        return match fitting(alike.map(|file| (file.number, file.live)), effort, file_bytes) {
             due if due.is_empty() => Err(StoreError::NoSpace),
             due => Ok(if needs_packing { Choice::Pack(due) } else { Choice::Copy(due) }),
         };
     }
     // A full checkpoint of values that do not compress has more, and is never copied for its size.
-    let small_bytes = effort.plan.value_file_bytes() / FAN_IN;
+    let small_bytes = file_bytes / FAN_IN;
     let mut classes: BTreeMap<u32, Vec<(u64, u64)>> = BTreeMap::new();
     for file in files.iter().filter(|it| it.bytes < small_bytes && !file::is_shard(it.number)) {
         let class = (small_bytes / file.live.max(1)).ilog(FAN_IN);
         classes.entry(class).or_default().push((file.number, file.bytes));
     }
-    let mut merges = classes.into_values().rev().map(|class| fitting(class, effort));
+    let mut merges = classes.into_values().rev().map(|class| fitting(class, effort, file_bytes));
     Ok(merges.find(|merge| merge.len() as u64 >= FAN_IN).map_or(Choice::None, Choice::Copy))
 }
 
 /// The first of these items, each with its bytes, that fit into one file and into the free space.
-fn fitting<T>(items: impl IntoIterator<Item = (T, u64)>, effort: Effort) -> Vec<T> {
+fn fitting<T>(
+    items: impl IntoIterator<Item = (T, u64)>,
+    effort: Effort,
+    file_bytes: u64,
+) -> Vec<T> {
     let mut sum = 0;
     let fits = |(_, bytes): &(T, u64)| {
         sum += bytes;
-        stored(sum) <= effort.room_bytes && (sum <= effort.plan.value_file_bytes() || sum == *bytes)
+        stored(sum) <= effort.room_bytes && (sum <= file_bytes || sum == *bytes)
     };
     items.into_iter().take_while(fits).map(|(item, _)| item).collect()
 }
@@ -245,7 +252,7 @@ mod tests {
             ..Size::default()
         };
         let effort = Effort { room_bytes: room_kib << 10, ..Effort::USUAL };
-        match choose((0..).zip(files).map(size).collect(), effort, false).unwrap() {
+        match choose((0..).zip(files).map(size).collect(), effort, 32 << 20, false).unwrap() {
             Choice::Copy(files) | Choice::Pack(files) => files,
             Choice::None => Vec::new(),
         }

@@ -62,13 +62,23 @@ impl Member {
     }
 
     fn open(disk: SimDisk, inner: MemStore, log: Vec<Entry>) -> Result<Self, Fatal> {
+        Self::with_grain(1024, disk, inner, log)
+    }
+
+    /// The grain decides the size of its files.
+    fn with_grain(
+        grain: u64,
+        disk: SimDisk,
+        inner: MemStore,
+        log: Vec<Entry>,
+    ) -> Result<Self, Fatal> {
         let inner = Arc::new(inner);
         let is_upgraded = Arc::new(AtomicBool::new(true));
         let may_raise = Arc::clone(&is_upgraded);
         let raise = Arc::new(move |_| {
             Ok(if may_raise.load(Ordering::Relaxed) { Format::Sixth } else { Format::Fifth })
         });
-        let options = StoreOptions { raise, ..StoreOptions::for_tests(Plan::new(1024, u64::MAX)) };
+        let options = StoreOptions { raise, ..StoreOptions::for_tests(Plan::new(grain, u64::MAX)) };
         let store = SplitStore::open(Arc::clone(&inner) as _, Arc::new(disk.clone()), options);
         let store = Arc::new(store.map_err(StoreError::into_fatal)?);
         let mut state = State::open(Arc::clone(&store) as _, Options { cache_bytes: 0 })?;
@@ -355,7 +365,8 @@ fn mixed_value(number: u64) -> Vec<u8> {
 
 /// One file with so many of them.
 fn with_mixed_values(count: u64) -> Member {
-    let mut member = Member::new();
+    let mut member =
+        Member::with_grain(8 * count, SimDisk::new(), MemStore::new(), Vec::new()).unwrap();
     (0..count).for_each(|key| member.apply(put(key, mixed_value(key))));
     (0..count).step_by(9).for_each(|key| member.apply(delete(key)));
     member.checkpoint().unwrap();

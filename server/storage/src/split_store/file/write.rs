@@ -78,6 +78,7 @@ fn surround(
     let (end, crc) = (index.len() + block_bytes, crc32c(&index));
     let mut after = vec![0; end.next_multiple_of(SECTOR_BYTES) - end];
     let span = Span { offset: short(end + after.len())?, len: short(index.len())? };
+    after.reserve_exact(placed.iter().fold(index.len(), |sum, it| sum + it.0.outline.len() + 4));
     after.extend_from_slice(&index);
     for (entry, (block, _)) in (0..).zip(placed) {
         after.extend_from_slice(&block.outline);
