@@ -283,6 +283,33 @@ fn an_entry_that_needs_a_lost_value_costs_no_later_write() -> Result<()> {
 }
 
 #[test]
+fn zeros_at_the_start_of_the_newest_segment_cost_no_later_entry() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    cluster.member(0).arguments_mut().retain(|flag| !flag.starts_with("--snapshot-count"));
+    start_all(&mut cluster)?;
+    let mut arguments = directories(&cluster);
+    // The last of them begins a segment.
+    (0..3).try_for_each(|_| caller.put("filler", noise(150_000)).map(drop))?;
+    caller.put("large9", "<LARGE9>")?;
+    cluster.member(0).kill()?;
+    for path in super::start::segments(&arguments[0])? {
+        let mut bytes = fs::read(&path)?;
+        if memchr::memmem::find(&bytes, b"<LARGE9>").is_some() {
+            bytes[..4096].fill(0);
+            fs::write(path, bytes)?;
+        }
+    }
+    ensure!(cluster.member(0).restart().is_err(), "it serves without acknowledged writes");
+    let folder = memory_folder()?;
+    let file = folder.path().join("salvaged.db");
+    arguments.push("--skip-entries".into());
+    let (code, said) = salvage(&arguments, Some(&file))?;
+    ensure!(code == Some(1) && said.contains("which cannot be read"), "{said}");
+    assert_eq!(keys_in(&file)?, ["large0", "large1", "large2", "large9"]);
+    Ok(())
+}
+
+#[test]
 fn the_log_is_a_copy_too() -> Result<()> {
     let (mut cluster, caller) = stopped(1)?;
     start_all(&mut cluster)?;

@@ -40,6 +40,14 @@ pub(super) fn frame_bytes(payload: usize) -> usize {
     (HEADER + payload).div_ceil(CONTENT) * SECTOR
 }
 
+/// Whether these sectors look like parts of frames of some life. A flipped bit in zeros is no mark, and noise repeats none.
+pub(super) fn has_frames(sectors: &[u8]) -> bool {
+    let starts = sectors.chunks(SECTOR).filter_map(<[u8]>::first_chunk::<MARK>);
+    let marks = starts.filter(|it| u16::from_le_bytes(**it).count_ones() >= MARK_DISTANCE);
+    let marks = Vec::from_iter(marks);
+    marks.len() == 1 || marks.windows(2).any(|pair| pair[0] == pair[1])
+}
+
 /// One life of a segment file, from writing its head to its recycling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Life {

@@ -28,12 +28,15 @@ use parking_lot::{Condvar, Mutex};
 
 use super::contents::{Contents, EntryLocation};
 use super::flusher::{Active, Flusher, Start};
-use super::frame::{Header, Life, SECTOR, SECTOR_BYTES, payload_offset};
+use super::frame::{Header, Life, SECTOR, SECTOR_BYTES, has_frames, payload_offset};
 use super::record::{Record, SegmentHead};
 use super::segment::{CHUNK, Folder, Segment, Spare, Window, failed, is_old, seq_of};
 use super::{Hooks, LogError, LogMemory, Options, Shared};
 use crate::fs::{DiskFile, OpenMode};
 use tear::{Tear, Trouble};
+
+/// Bytes at the start of a file that show whether it was ever used: more than a device or a record of ZFS loses at once.
+pub(super) const START_BYTES: usize = 256 << 10;
 
 /// Opens the log of a folder, or begins one.
 pub(super) fn open(folder: Folder, options: Options) -> Result<Flusher, LogError> {
@@ -130,13 +133,13 @@ impl LogFiles {
         let file = folder.disk.open(&path, OpenMode::Write).map_err(io)?;
         file.sync_data().map_err(io)?;
         let file_bytes = file.len().map_err(io)?;
-        let mut start = vec![0; 2 * SECTOR];
+        let mut start = vec![0; START_BYTES];
         let read = file.read_at(&mut start, 0).map_err(io)?;
-        if read < start.len() {
+        if read < 2 * SECTOR {
             return Err(damaged(seq, read as u64, "the file was cut"));
         }
         self.next_seq = self.next_seq.max(seq.saturating_add(1));
-        match read_head(seq, &start)? {
+        match read_head(seq, &start[..read])? {
             Some((header, head)) if head.seq == seq => {
                 if file_bytes < head.file_bytes {
                     return Err(damaged(seq, file_bytes, "the file was cut"));
@@ -163,7 +166,11 @@ pub(super) fn read_head(seq: u64, start: &[u8]) -> Result<Option<(Header, Segmen
     let (sector, behind) = start.split_at(SECTOR);
     if is_old(sector, None) {
         // Frames follow every head that was ever written, so this head was erased.
-        return if is_old(behind, None) { Ok(None) } else { Err(damaged(seq, 0, "no head")) };
+        return if is_old(&behind[..SECTOR], None) && !has_frames(behind) {
+            Ok(None)
+        } else {
+            Err(damaged(seq, 0, "no head"))
+        };
     }
     let header = Header::read(sector)?.ok_or_else(|| damaged(seq, 0, "the head has changed"))?;
     if header.frame_bytes() == SECTOR

@@ -9,10 +9,10 @@ use kvd_core::mutants::{Mutant, active};
 use super::{Place, Remains};
 use crate::fs::{DiskFile, OpenMode};
 use crate::log::contents::{EntryLocation, index_of};
-use crate::log::frame::{Header, Life, SECTOR, SECTOR_BYTES, payload_offset};
+use crate::log::frame::{Header, Life, SECTOR, SECTOR_BYTES, has_frames, payload_offset};
 use crate::log::record::{Record, SegmentHead};
-use crate::log::recovery::read_head;
 use crate::log::recovery::tear::{Tear, Trouble};
+use crate::log::recovery::{START_BYTES, read_head};
 use crate::log::segment::{CHUNK, Folder, Window, failed, is_old, seq_of};
 use crate::log::{LogError, LogState};
 
@@ -72,20 +72,26 @@ pub(super) fn read(folder: Folder) -> Result<Remains, LogError> {
 impl Scan {
     fn file(&mut self, seq: u64, file: &Arc<dyn DiskFile>) -> Result<(), Trouble> {
         let (mut window, file_bytes) = (Window::new(Arc::clone(file), CHUNK), file.len()?);
-        let start = window.get(0, 2 * SECTOR)?.to_vec();
+        let start = window.get(0, START_BYTES)?.to_vec();
         if start.len() < 2 * SECTOR {
             self.has_later = true;
             return Ok(());
         }
         let found = read_head(seq, &start);
-        let may_be_used = found.is_err() && !is_old(&start[..SECTOR], None);
+        let is_written = start.chunks(SECTOR).take(2).all(|it| !is_old(it, None));
+        let may_be_used = found.is_err() && (is_written || has_frames(&start[SECTOR..]));
         let (life, head) = match found {
             Ok(Some((header, head))) if head.seq == seq => (Some(header.life), Some(head)),
             Err(error) if !error.is_damage() => return Err(error.into()),
             // A frame begins in the second sector, so no client can have written what looks like a header there.
             _ => (Header::read(&start[SECTOR..])?.map(|header| header.life), None),
         };
-        self.has_later |= may_be_used && life.is_none() && !is_old(&start[SECTOR..], None);
+        self.has_later |= may_be_used && life.is_none();
+        let life = if may_be_used && life.is_none() {
+            self.only_life(&mut window, file_bytes)?
+        } else {
+            life
+        };
         let (mut at, mut chain) = (0, life.map(Life::chain_start));
         while at + SECTOR_BYTES <= file_bytes {
             let header = Header::read(window.get(at, SECTOR)?)?;
@@ -114,6 +120,20 @@ impl Scan {
             (at, chain) = (end, Some(header.crc));
         }
         Ok(())
+    }
+
+    /// The life of a file whose beginning is lost, if all headers of newer frames have the same. A header that a client
+    /// has hidden in a value would contradict the real ones.
+    fn only_life(&self, window: &mut Window, file_bytes: u64) -> Result<Option<Life>, Trouble> {
+        let mut life = None;
+        for at in (0..file_bytes).step_by(SECTOR) {
+            let header =
+                Header::read(window.get(at, SECTOR)?)?.filter(|it| it.number > self.remains.number);
+            if header.is_some_and(|it| *life.get_or_insert(it.life) != it.life) {
+                return Ok(None);
+            }
+        }
+        Ok(life)
     }
 
     fn frame(&mut self, number: u64, at: EntryLocation, payload: Vec<u8>) -> Result<(), LogError> {
