@@ -114,10 +114,11 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
     }
 
     fn advance(&self, tenure: &Tenure, end: Point) {
+        // The logs keep the newest part too, because the next leader's listing may still lack it.
+        self.member.keep_log_after(tenure.tip().unwrap_or(end).at.index);
         let mut starts = tenure.starts.borrow_mut();
         starts.retain(|start| start.at.index > end.at.index);
         starts.push_front(end);
-        self.member.keep_log_after(end.at.index);
     }
 
     /// Goes on without the entries after the tip. Without a later start, a snapshot becomes due.
