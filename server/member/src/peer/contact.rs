@@ -38,8 +38,8 @@ pub(crate) struct Contact {
 pub(crate) struct Failure {
     /// The last error, in words for the operator.
     pub(crate) cause: String,
-    /// Whether its host refused the last connection.
-    is_refused: bool,
+    /// When the last call began, if its host refused that connection.
+    refused_at: Option<Instant>,
     since: Instant,
 }
 
@@ -58,10 +58,15 @@ impl Contact {
     }
 
     /// Notes that a call on a new connection has failed.
-    pub(super) fn note_failure(&mut self, cause: String, is_refused: bool, round: Round) {
+    pub(super) fn note_failure(
+        &mut self,
+        cause: String,
+        refused_at: Option<Instant>,
+        round: Round,
+    ) {
         let since = self.failure.as_ref().map_or_else(Instant::now, |failure| failure.since);
         (self.response, self.probed) = (None, Some(round));
-        self.failure = Some(Failure { cause, is_refused, since });
+        self.failure = Some(Failure { cause, refused_at, since });
     }
 
     /// Notes a call of the member. After a restart, a pause or a partition, calls to it get time to succeed again.
@@ -94,8 +99,14 @@ impl Contact {
     pub(crate) fn is_gone(&self, timing: Timing) -> bool {
         self.failure.as_ref().is_some_and(|failure| {
             let calls = |at: Instant| at > failure.since && at.elapsed() < timing.response();
-            failure.is_refused && !self.called_at.is_some_and(calls)
+            failure.refused_at.is_some() && !self.called_at.is_some_and(calls)
         })
+    }
+
+    /// Whether the process that ran at this time has ended. An earlier refusal may be from before its start.
+    pub(crate) fn is_gone_after(&self, ran_at: Instant, timing: Timing) -> bool {
+        self.is_gone(timing)
+            && self.failure.as_ref().is_some_and(|it| it.refused_at >= Some(ran_at))
     }
 }
 
@@ -111,7 +122,7 @@ mod tests {
             let now = Instant::now();
             match interval {
                 'b' | 'c' => contact.note_call(Report::default(), now, timing),
-                'r' => contact.note_failure(String::new(), true, 0),
+                'r' => contact.note_failure(String::new(), Some(now), 0),
                 _ => {}
             }
             if interval == 'b' {
@@ -119,6 +130,16 @@ mod tests {
             }
         }
         contact
+    }
+
+    /// Its request for a vote can arrive before its first report.
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_says_nothing_about_a_process_that_started_later() {
+        let timing = Timing::new(100, 1000);
+        let (mut contact, heard_at) = (after("r.", timing).await, Instant::now());
+        assert!(!contact.is_gone_after(heard_at, timing));
+        contact.note_failure(String::new(), Some(heard_at), 0);
+        assert!(contact.is_gone_after(heard_at, timing));
     }
 
     #[tokio::test(start_paused = true)]

@@ -93,6 +93,12 @@ impl Peers {
         self.table().get(&member).is_some_and(|it| it.contact.is_gone(self.timing_of(it)))
     }
 
+    /// See [`Contact::is_gone_after`].
+    pub(crate) fn is_gone_after(&self, member: MemberId, ran_at: Instant) -> bool {
+        let table = self.table();
+        table.get(&member).is_some_and(|it| it.contact.is_gone_after(ran_at, self.timing_of(it)))
+    }
+
     /// For each member, whether it responds, from a distance that the flags allow.
     pub(crate) fn reachable(&self) -> BTreeMap<MemberId, bool> {
         let is_reachable = |it: &PeerStatus| {
@@ -234,9 +240,16 @@ impl Peers {
     }
 
     /// Notes that a probe on a new connection has failed.
-    pub(crate) fn note_failure(&self, to: MemberId, error: &CallError, round: Round) {
+    pub(crate) fn note_failure(
+        &self,
+        to: MemberId,
+        error: &CallError,
+        round: Round,
+        begun: Instant,
+    ) {
         self.note_standing(to, Err(error));
-        self.change(to, |it| it.contact.note_failure(error.to_string(), error.is_refused(), round));
+        let refused_at = error.is_refused().then_some(begun);
+        self.change(to, |it| it.contact.note_failure(error.to_string(), refused_at, round));
         self.inner.probed.send_replace(());
     }
 

@@ -69,12 +69,21 @@ impl Lead {
 #[derive(Default)]
 pub(super) struct Leads {
     pub(super) lead: watch::Sender<Lead>,
-    /// The last sign of another member's leadership, known or expected, and its time.
-    heard: Mutex<Option<(Lead, Leadership, Instant)>>,
-    /// Notified when that sign differs from `lead`.
+    heard: Mutex<Option<Heard>>,
+    /// Notified when its sign differs from `lead`.
     news: Notify,
     /// When a leader was last known, unless there never was one.
     led_at: Mutex<Option<Instant>>,
+}
+
+/// The signs of another member's leadership, known or expected.
+#[derive(Clone, Copy)]
+struct Heard {
+    leadership: Leadership,
+    /// The last one.
+    sign: Lead,
+    first_at: Instant,
+    last_at: Instant,
 }
 
 /// The heartbeats of one leadership of this member.
@@ -93,9 +102,10 @@ impl Leads {
     /// after the newer one, because their responses wait for this member's disk.
     pub(super) fn note(&self, sign: fn(Leadership) -> Lead, leadership: Leadership) {
         let (mut heard, lead) = (self.heard.lock(), sign(leadership));
-        if heard.is_none_or(|(known, last, _)| (last, known.known()) <= (leadership, lead.known()))
-        {
-            *heard = Some((lead, leadership, Instant::now()));
+        if heard.is_none_or(|it| (it.leadership, it.sign.known()) <= (leadership, lead.known())) {
+            let (last_at, same) = (Instant::now(), heard.filter(|it| it.leadership == leadership));
+            let first_at = same.map_or(last_at, |it| it.first_at);
+            *heard = Some(Heard { leadership, sign: lead, first_at, last_at });
             if *self.lead.borrow() != lead {
                 self.news.notify_one();
             }
@@ -157,7 +167,7 @@ impl Raft {
             )
         };
         // The metrics stand still while a former leader waits for its disk.
-        let own = own.filter(|own| heard.is_none_or(|(_, other, _)| other < *own));
+        let own = own.filter(|own| heard.is_none_or(|it| it.leadership < *own));
         beats.take_if(|beats| Some(beats.leadership) != own);
         if let Some(leadership) = own {
             let first = Beats {
@@ -172,21 +182,22 @@ impl Raft {
         }
         let (lead, left) = match (heard, self.lead()) {
             (_, Lead::Known(own) | Lead::Expected(own) | Lead::Lost(own))
-                if own.leader == self.own && heard.is_none_or(|(_, other, _)| other < own) =>
+                if own.leader == self.own && heard.is_none_or(|it| it.leadership < own) =>
             {
                 (Lead::Lost(own), Duration::ZERO)
             }
-            (Some((sign, leadership, at)), before) => self.follow(sign, leadership, at, before),
+            (Some(heard), before) => self.follow(heard, before),
             (None, _) => (Lead::None, Duration::ZERO),
         };
         (lead, now + if left.is_zero() { self.peers.timing().request() } else { left })
     }
 
     /// The lead of another member, and for how long it holds without a further sign.
-    fn follow(&self, sign: Lead, its: Leadership, at: Instant, before: Lead) -> (Lead, Duration) {
+    fn follow(&self, heard: Heard, before: Lead) -> (Lead, Duration) {
+        let Heard { leadership: its, sign, first_at, last_at } = heard;
         // A new process of that member does not lead, and the old one's last messages may arrive after its end.
-        if self.peers.is_gone(its.leader) {
-            *self.leads.heard.lock() = Some((Lead::Gone(its), its, at));
+        if self.peers.is_gone_after(its.leader, first_at) {
+            *self.leads.heard.lock() = Some(Heard { sign: Lead::Gone(its), ..heard });
             return (
                 if before == Lead::Lost(its) { before } else { Lead::Gone(its) },
                 Duration::ZERO,
@@ -197,7 +208,7 @@ impl Raft {
             Lead::Expected(_) => self.peers.timing().confirmation(),
             _ => return (before, Duration::ZERO),
         };
-        let left = limit.saturating_sub(self.peers.presence().ran_since(at));
+        let left = limit.saturating_sub(self.peers.presence().ran_since(last_at));
         (if left.is_zero() { Lead::Lost(its) } else { sign }, left)
     }
 

@@ -120,6 +120,7 @@ impl Probe<'_> {
     async fn connect(&mut self, urls: &[String]) -> Option<Link<Report>> {
         let (Cluster { peers, raft, .. }, member) = (self.cluster, self.member);
         peers.look_up(member, urls).await;
+        let begun = Instant::now();
         let opened = async {
             let mut link = Box::pin(Link::open(peers, member, urls, Lane::Calls)).await?;
             self.call(&mut link, urls, true).await.map(|()| link)
@@ -128,7 +129,7 @@ impl Probe<'_> {
         let opened =
             peers.limit(peers.unknown_distance().call(), opened).await.inspect_err(|error| {
                 peers.meters().with(member).failures.inc();
-                peers.note_failure(member, error, self.round);
+                peers.note_failure(member, error, self.round, begun);
             });
         let (link, tick) = (opened.ok()?, peers.timing().tick());
         // Probes must go on while the queue of consensus is full.
