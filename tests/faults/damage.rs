@@ -138,17 +138,24 @@ fn a_single_member_loses_only_the_damaged_value() -> Result<()> {
     run_all(&cluster, &[&format!("compact {revision}"), "endpoint damage", &save])
 }
 
-/// Two bytes, because a single bit is corrected.
-#[test]
-fn a_small_value_that_is_wrong_in_all_copies_costs_no_other() -> Result<()> {
-    let (mut cluster, caller) = stopped(1)?;
-    for (path, mut bytes) in pictures(&cluster)?.into_iter().filter(|it| !it.0.ends_with("ballast"))
+/// Changes two bytes of this text wherever it is stored, because a single bit is corrected.
+fn overwrite_all(cluster: &Cluster, text: &[u8]) -> Result<()> {
+    for (path, mut bytes) in pictures(cluster)?.into_iter().filter(|it| !it.0.ends_with("ballast"))
     {
-        while let Some(at) = bytes.windows(8).position(|it| it == b"<SMALL2>") {
-            bytes[at..at + 2].copy_from_slice(b"!?");
+        for at in 0..bytes.len() {
+            if bytes[at] == text[0] && bytes[at..].starts_with(text) {
+                bytes[at..at + 2].copy_from_slice(b"!?");
+            }
         }
         fs::write(path, bytes)?;
     }
+    Ok(())
+}
+
+#[test]
+fn a_small_value_that_is_wrong_in_all_copies_costs_no_other() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    overwrite_all(&cluster, b"<SMALL2>")?;
     start_all(&mut cluster)?;
     let said = kvctl(&cluster.endpoints(), "get small2")?.1;
     ensure!(said.contains("is lost") && caller.get("small1")?.is_some(), "{said}");
@@ -173,6 +180,26 @@ fn a_snapshot_and_a_migration_can_leave_a_lost_value_out() -> Result<()> {
         assert_eq!(keys_in(&file)?, ["large0", "large2"]);
         assert_eq!(kvctl(&endpoints, "get large1 --keys-only")?.1.contains("large1"), keeps_key);
     }
+    Ok(())
+}
+
+#[test]
+fn more_lost_values_than_fit_into_a_response_are_all_named() -> Result<()> {
+    let (mut cluster, caller) = stopped(1)?;
+    start_all(&mut cluster)?;
+    for batch in 0..12 {
+        let puts = (0..99).map(|at| Op::put(format!("many{batch}/{at}"), marked("many", 1000)));
+        caller.run(async |client| client.commit(puts.fold(Txn::new(), Txn::then)).await)?;
+    }
+    forget_log(&cluster.endpoints()[0])?;
+    cluster.member(0).terminate()?;
+    overwrite_all(&cluster, b"<MANY>")?;
+    start_all(&mut cluster)?;
+    let folder = memory_folder()?;
+    let save = format!("snapshot save --skip-lost {}/saved.db", folder.path().display());
+    let (has_succeeded, said) = kvctl(&cluster.endpoints(), &save)?;
+    ensure!(has_succeeded, "{said}");
+    assert_eq!(said.matches("is lost").count(), 12 * 99);
     Ok(())
 }
 

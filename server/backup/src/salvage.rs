@@ -312,7 +312,7 @@ impl Salvage {
     fn find_missing(&mut self) -> anyhow::Result<()> {
         let view = self.sources[self.best].state.view();
         self.open = self.search(self.best)?;
-        let mut lost = view.lost(usize::MAX);
+        let mut lost = view.lost(Revision(0), usize::MAX);
         lost.extend(self.open.iter().flat_map(Hole::stubs).map(|stub| *stub.lost()));
         for lost in lost {
             let query = RangeQuery::latest(KeyRange::Key(lost.key.clone()));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::response::Response;
-use kvd_core::ids::MemberId;
+use kvd_core::ids::{MemberId, Revision};
 use kvd_core::outcome::Lost;
 use kvd_member::node::Node;
 use kvd_proto::etcdserverpb::MemberAddRequest;
@@ -50,7 +50,11 @@ impl MembersService {
             }
             "Damage" => {
                 let pb::DamageRequest { give_up } = request.decode()?;
-                let found = self.node.maintenance().damage(give_up).await;
+                let from = request.head.headers.get("kvd-lost-from");
+                let from = from.map_or(Some(0), |it| it.to_str().ok()?.parse().ok());
+                let from =
+                    from.ok_or_else(|| Status::invalid_argument("kvd-lost-from is no revision"))?;
+                let found = self.node.maintenance().damage(give_up, Revision(from)).await;
                 let named = |it: Lost| pb::KeyRevision { key: it.key, revision: it.revision.0 };
                 let [damaged, lost] = found.map(|all| all.into_iter().map(named).collect());
                 request.respond(pb::DamageReply { damaged, lost })

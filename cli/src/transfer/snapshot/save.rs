@@ -44,7 +44,7 @@ pub(crate) async fn lost_values(
 ) -> Result<BTreeSet<(i64, Vec<u8>)>, Failure> {
     let mut before = None;
     loop {
-        // A hash reads all values, but waits only so long for their repair.
+        // A hash reads all values, but waits only so long for their repair. If it keeps failing, the snapshot tells why.
         let has_read_all = client.hash_kv(endpoint, 0).await.is_ok();
         let lost = client.at(endpoint)?.damage(false).await?.lost;
         if has_read_all || before.replace(lost.len()) == Some(lost.len()) {

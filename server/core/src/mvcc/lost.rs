@@ -34,6 +34,11 @@ impl LostRecords {
         self.0.values().map(|(stub, _)| stub)
     }
 
+    /// The stubs from a revision on.
+    pub(crate) fn stubs_from(&self, main: Revision) -> impl Iterator<Item = &Record> {
+        self.0.range(ChangeId { main, sub: 0 }..).map(|(_, (stub, _))| stub)
+    }
+
     /// Fails if one of these changes is lost.
     pub(crate) fn check(
         &self,

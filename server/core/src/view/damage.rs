@@ -14,7 +14,7 @@ use crate::codec::decode_proposal;
 use crate::command::{Command, CompareTarget};
 use crate::compression::decompress_puts;
 use crate::event::KeyValue;
-use crate::ids::{ChangeId, LeaseId};
+use crate::ids::{ChangeId, LeaseId, Revision};
 use crate::limits::INDEX_PAGE_KEYS;
 use crate::mutants::{Mutant, active};
 use crate::mvcc::Keys;
@@ -150,9 +150,12 @@ impl View {
         self.parts.shared.read().lost.stubs().len()
     }
 
-    /// The oldest of these values, up to a number.
-    pub fn lost(&self, count: usize) -> Vec<Lost> {
-        self.parts.shared.read().lost.stubs().take(count).map(|stub| *stub.lost()).collect()
+    /// So many lost values from a revision on. The last revision is complete, so that a caller can go on after it.
+    pub fn lost(&self, from: Revision, count: usize) -> Vec<Lost> {
+        let lost = &self.parts.shared.read().lost;
+        let last = lost.stubs_from(from).take(count).last().map(|stub| stub.change.main);
+        let listed = lost.stubs_from(from).take_while(|stub| Some(stub.change.main) <= last);
+        listed.map(|stub| *stub.lost()).collect()
     }
 
     /// Some of the damaged blocks from a change on, in order. Reads from the disk, and visits all keys.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::checkpoint::Meta;
+use kvd_core::ids::Revision;
 use kvd_core::outcome::Lost;
 use kvd_core::snapshot::Capture;
 use kvd_etcd_files::Plan;
@@ -146,7 +147,7 @@ impl Maintenance {
 
     /// The values that are damaged here without a known copy, and those that are lost. With `gives_up`, it first has the
     /// former declared lost, without waiting for silent members.
-    pub async fn damage(&self, gives_up: bool) -> [Vec<Lost>; 2] {
+    pub async fn damage(&self, gives_up: bool, lost_from: Revision) -> [Vec<Lost>; 2] {
         let damage = self.applier.damage();
         if gives_up {
             let missing = damage.findings().missing.clone();
@@ -154,7 +155,7 @@ impl Maintenance {
         }
         damage.next_round().await;
         let missing = damage.findings().missing.iter().take(LISTED_MAX).cloned().collect();
-        [missing, self.applier.published().view().lost(LISTED_MAX)]
+        [missing, self.applier.published().view().lost(lost_from, LISTED_MAX)]
     }
 
     /// Prepares a transfer that takes a turn of this queue, if any.
