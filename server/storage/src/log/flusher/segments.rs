@@ -36,7 +36,10 @@ impl Flusher {
             if !has_space(extended, |source| failed("extend", &path, source))? {
                 // A smaller frame may begin this segment, and its write syncs only its own sectors.
                 let undone = file.set_len(from).and_then(|()| file.sync_data());
-                has_space(undone, |source| failed("shorten", &path, source))?;
+                if !has_space(undone, |source| failed("shorten", &path, source))? {
+                    // After a failed sync, the content of the file is uncertain.
+                    self.spares.pop_front().map_or(Ok(()), |spare| self.remove(spare.seq))?;
+                }
                 return Ok(false);
             }
             spare.file_bytes = needed;
