@@ -17,8 +17,10 @@ pub(super) fn run(handles: &Handles<'_>) -> impl Future<Output = Done> + use<> {
     async move {
         loop {
             let (measured, stores) = (Arc::clone(&stores), Arc::clone(&stores));
-            let Some(Ok(bytes @ 1..)) = readers.run(move || measured.aside_bytes()).await else {
-                break;
+            let bytes = match readers.run(move || measured.aside_bytes()).await {
+                None | Some(Ok(0)) => break,
+                // The listing fails while the system has no descriptors.
+                Some(bytes) => bytes.unwrap_or(gauge.get().cast_unsigned()),
             };
             gauge.set(bytes.cast_signed());
             if cluster.space.volume.room().is_short() {
