@@ -120,7 +120,7 @@ pub trait DiskFile: Send + Sync {
     }
 }
 
-/// What the system lacks, although its volume has free bytes.
+/// A resource that the system lacks, although its volume has free bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
     /// Writes fail before the volume is full.

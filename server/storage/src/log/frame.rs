@@ -7,11 +7,15 @@
 //!          frame number u64, the same crc32c (chained) u32, crc32c of the header so far u32
 //! ```
 //!
-//! All numbers are little-endian. A frame begins and ends at a sector boundary, so that writing one never touches an
-//! acknowledged sector. The mark is derived from the segment's nonce. It distinguishes a sector of this frame from one
+//! All numbers are little-endian. A frame begins and ends at a sector boundary, so that writing one never changes an
+//! acknowledged byte. The mark is derived from the segment's nonce. It distinguishes a sector of this frame from one
 //! that still contains older data, and so a torn write from damage. The nonce also prevents a client from hiding a fake
 //! frame inside a value. The short crc verifies a frame whose predecessor is damaged; up to 0.2.0 it was zero. Records
 //! and files are handled elsewhere.
+//!
+//! A device with sectors of 4 KiB, and the page cache, write up to seven acknowledged frames again, unchanged. If a power
+//! cut destroys such a sector, that is damage like any other. Frames of 4 KiB would make a log of small writes eight
+//! times as large.
 
 use crc32c::{crc32c, crc32c_append};
 

@@ -35,7 +35,7 @@ use super::{Hooks, LogError, LogMemory, Options, Shared};
 use crate::fs::{DiskFile, OpenMode};
 use tear::{Tear, Trouble};
 
-/// Bytes at the start of a file that show whether it was ever used: more than a device or a record of ZFS loses at once.
+/// Bytes at the start of a file that show whether it was ever used: many times the unit of damage.
 pub(super) const START_BYTES: usize = 256 << 10;
 
 /// Opens the log of a folder, or begins one.

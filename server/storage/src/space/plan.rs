@@ -45,7 +45,7 @@ pub struct Volume {
     pub own_bytes: u64,
     /// The part of those that is ballast.
     pub ballast_bytes: u64,
-    /// What limits the member there, if not the free bytes that the volume states.
+    /// The resource that limits the member, unless the stated free bytes do.
     pub shortage: Option<Shortage>,
 }
 

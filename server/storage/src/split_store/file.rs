@@ -98,7 +98,7 @@ pub(super) struct Indexed {
 }
 
 enum Layout {
-    /// The span is that of the index's second copy.
+    /// Locates the index's second copy.
     Current(Section),
     Older(older::Sections),
     Shard(Shard),

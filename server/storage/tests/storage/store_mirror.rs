@@ -51,13 +51,13 @@ fn unpack(image: &Image) -> TempDir {
     folder
 }
 
-/// What a start finds in these files.
+/// The content that a start finds in these files.
 fn recovered(image: &Image) -> Content {
     let folder = unpack(image);
     content(&open_mirrored(folder.path()).unwrap()).unwrap()
 }
 
-/// What a power cut between two steps may leave: any of the sectors that were written in between.
+/// A power cut between two steps may leave any of the sectors that were written in between.
 fn torn(before: &Image, after: &Image, random: &mut StdRng) -> Image {
     let mut torn = before.clone();
     for (path, bytes) in

@@ -73,7 +73,7 @@ impl OutlinedBlock {
         block.get(1).copied().filter(|_| !Self::is_large(block)).unwrap_or(0)
     }
 
-    /// What a store keeps in place of a damaged block. A start takes it for the outline, and a read for damage.
+    /// The bytes that a store keeps in place of a damaged block. A start takes them for the outline, and a read for damage.
     pub fn join_remains(outline: &[u8], damaged: &[u8]) -> Bytes {
         let mut out = Writer::versioned(REMAINS);
         [outline, damaged].iter().for_each(|part| out.bytes(part));

@@ -37,7 +37,7 @@ pub enum Lie {
     MisdirectsWrite,
 }
 
-/// What a sector of 4 KiB becomes.
+/// A kind of damage to a sector of 4 KiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadSector {
     /// Zeros.
