@@ -2,14 +2,14 @@
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kvd_core::checkpoint::mem::Fault;
 use kvd_member::stores::mem::MemStores;
 use kvd_storage::datadir::MarkerFiles;
-use kvd_storage::fs::{Disk as _, Lie, OpenMode, Operation, SimDisk};
+use kvd_storage::fs::{BadSector, Disk as _, Lie, OpenMode, Operation, SECTOR_BYTES, SimDisk};
 use kvd_storage::split_store::FOLDER;
 
 use super::{DATA_DIR, Machine};
@@ -150,6 +150,14 @@ impl Machine {
         flip_text(&self.state().stores.disk(), FOLDER, text)
     }
 
+    /// Damages the sectors of those files in which this text begins.
+    pub fn spoil_value(&self, text: &str, kind: BadSector) {
+        let disk = self.state().stores.disk();
+        for (path, at) in find_text(&disk, FOLDER, text) {
+            disk.spoil(&path, at / SECTOR_BYTES as u64, kind).expect("it was just read");
+        }
+    }
+
     /// Whether it has given a log up.
     #[must_use]
     pub fn has_log_aside(&self) -> bool {
@@ -271,13 +279,19 @@ impl Machine {
 
 /// Flips a bit of a text in each file of a folder that has it.
 fn flip_text(disk: &SimDisk, folder: &str, text: &str) -> bool {
-    let flip = |name: &String| {
+    let found = find_text(disk, folder, text);
+    !found.is_empty() && found.iter().all(|(path, at)| disk.flip_bit(path, 8 * at).is_ok())
+}
+
+/// Each file of a folder that has this text, with its first offset.
+fn find_text(disk: &SimDisk, folder: &str, text: &str) -> Vec<(PathBuf, u64)> {
+    let find = |name: &String| {
         let path = Path::new(folder).join(name);
         let file = disk.open(&path, OpenMode::Read).ok()?;
         let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
         file.read_at(&mut bytes, 0).ok()?;
         let at = bytes.windows(text.len()).position(|it| it == text.as_bytes())?;
-        disk.flip_bit(&path, 8 * at as u64).ok()
+        Some((path, at as u64))
     };
-    disk.list(folder.as_ref()).unwrap_or_default().iter().filter_map(flip).count() > 0
+    disk.list(folder.as_ref()).unwrap_or_default().iter().filter_map(find).collect()
 }

@@ -13,6 +13,7 @@ use kvd_proto::members::DamageRequest;
 use kvd_proto::members::members_client::MembersClient;
 use kvd_sim::machine::{CLIENT_PORT, Image, Machine};
 use kvd_sim::net::channel;
+use kvd_storage::fs::BadSector;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tonic::{Code, Status};
@@ -22,6 +23,7 @@ use super::scene::{NAMES, Scene, serves, view};
 scenes![
     a_log_is_whole_again_if_each_entry_has_a_copy,
     a_value_is_lost_only_if_it_has_no_copy,
+    members_with_different_bad_sectors_repair_each_other,
     a_silent_member_may_have_the_last_copy,
     an_operator_may_give_a_value_up,
     applying_waits_for_a_value_that_it_needs,
@@ -200,6 +202,29 @@ fn a_value_is_lost_only_if_it_has_no_copy() {
         }
         assert!(stage.scene.machines.iter().map(Machine::lives).eq(lives), "a member restarted");
     });
+}
+
+/// The power fails during the first repairs.
+fn members_with_different_bad_sectors_repair_each_other() {
+    for kind in BadSector::ALL {
+        let mut stage = Stage::of_values();
+        // A sector has parts of two values, so each value keeps a copy.
+        for (member, write) in [0, 1, 3].into_iter().enumerate() {
+            (0..WRITES).for_each(|write| _ = stage.scene.machines[member].rot_entry(&mark(write)));
+            stage.scene.machines[member].spoil_value(&mark(write), kind);
+            stage.scene.start(member);
+        }
+        let mut repaired = 0;
+        for writes in 1..=WRITES {
+            stage.scene.until("all serve", |machines| machines.iter().all(serves));
+            for member in 0..NAMES.len() {
+                (0..writes).for_each(|write| stage.ensure_served(member, write));
+                repaired += stage.scene.machines[member].node().unwrap().status().repaired_blocks;
+            }
+            (0..NAMES.len()).for_each(|member| stage.scene.restart(member, Some(writes as u64)));
+        }
+        assert!(repaired >= 3, "{kind:?} has cost only {repaired} blocks");
+    }
 }
 
 /// Two members with the same damage, and without the third.
