@@ -191,7 +191,7 @@ pub enum Misfit {
     Started(MemberId),
     /// `--initial-cluster` does not name exactly the members of the cluster.
     #[error(
-        "--initial-cluster names {named} members, but the cluster has {}, at {}: name just these",
+        "--initial-cluster names {named} members, but the cluster has {}, at {}: name all of these",
         present.len(), present.join(" and ")
     )]
     OtherMembers {

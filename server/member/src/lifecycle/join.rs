@@ -117,11 +117,12 @@ fn find(
     let members: BTreeMap<_, _> =
         members().map(|member| (MemberId(member.member_id), member.peer_urls.clone())).collect();
     let set = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
-    let are_same = |of: &dyn Fn(&[String]) -> BTreeSet<String>| {
+    // A chart or a unit names all members, also while a recovered cluster grows again.
+    let are_named = |of: &dyn Fn(&[String]) -> BTreeSet<String>| {
         let there: BTreeSet<_> = members.values().map(|urls| of(urls)).collect();
-        there == named.values().map(|urls| of(urls)).collect()
+        there.is_subset(&named.values().map(|urls| of(urls)).collect())
     };
-    if !are_same(&set) && !are_same(&places) {
+    if !are_named(&set) && !are_named(&places) {
         let present = members.values().map(|urls| urls.join(",")).collect();
         return Err(Misfit::OtherMembers { named: named.len(), present });
     }
@@ -209,6 +210,9 @@ mod tests {
         refused(&[("a", true)], "add it first");
         refused(&[("a", true), ("b", true)], "already been bootstrapped");
         refused(&[("a", true), ("b", false), ("c", true)], "the cluster has 3");
-        refused(&[("c", true), ("b", false)], "name just these");
+        refused(&[("c", true), ("b", false)], "name all of these");
+        let more = ["a", "b", "c"].map(|name| (name.to_owned(), url(name))).into();
+        let joined = find(reply(&[("a", true), ("b", false)]), &more, &url("b"), place);
+        assert_eq!(joined.expect("the third one is added later").members.len(), 2);
     }
 }
