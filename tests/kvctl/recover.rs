@@ -5,6 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use kvd_kit::cluster::Cluster;
 use kvd_kit::{running, wait};
+use kvd_tests::fault::caller::Caller;
 
 use crate::kvctl::support::{KVCTL, bare, kvctl, works};
 
@@ -75,7 +76,7 @@ fn it_needs_no_login_and_works_again_without_a_restart() -> Result<()> {
     let mut cluster = Cluster::start_in_memory(&crate::server()?, 2, &[])?;
     let own = &cluster.endpoints()[..1];
     let data_dir = cluster.members()[0].data_dir().display();
-    let recover = format!("cluster recover --yes --data-dir={data_dir}");
+    let recover = format!("cluster recover --yes --keep-revision --data-dir={data_dir}");
     cluster.member(1).kill()?;
     wait::ok("the member continues", || run(own, &recover))?;
 
@@ -88,7 +89,39 @@ fn it_needs_no_login_and_works_again_without_a_restart() -> Result<()> {
     }
     cluster.member(added).kill()?;
     wait::ok("the member continues again", || run(own, &recover))?;
-    run(own, "--user=root:secret put k v").map(drop)
+    ensure!(run(own, "--user=root:secret put k v -w fields")?.contains("\"Revision\" : 2\n"));
+    Ok(())
+}
+
+#[test]
+fn no_revision_repeats_and_the_cluster_grows_again_with_its_old_flags() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 3, &[])?;
+    let urls = cluster.endpoints();
+    let (own, caller) = (&urls[..1], Caller::new(&urls[..1])?);
+    caller.put("kept", "write")?;
+    let listed = run(own, "member list")?;
+    cluster.member(0).terminate()?;
+    let seen = Caller::new(&urls[1..])?.put("lost", "write")?;
+    (1..3).try_for_each(|member| cluster.member(member).kill())?;
+    cluster.member(0).spawn()?;
+    let data_dir = cluster.members()[0].data_dir().display();
+    wait::ok("it continues", || run(own, &format!("cluster recover --yes --data-dir={data_dir}")))?;
+    ensure!(caller.put("new", "write")? > seen, "a revision has a second meaning");
+    refuses(own, &format!("watch new --rev={}", seen + 1), "compacted")?;
+
+    cluster.member(0).kill()?;
+    cluster.member(0).restart()?;
+    for at in 1..3 {
+        let line = listed.lines().find(|line| line.contains(&format!(", m{at},")));
+        let peer_url = line.and_then(|line| line.split(", ").nth(3)).unwrap_or_default();
+        wait::ok("it is added", || run(own, &format!("member add m{at} --peer-urls={peer_url}")))?;
+        let member = cluster.member(at);
+        fs::remove_dir_all(member.data_dir())?;
+        member.arguments_mut().push("--initial-cluster-state=existing".to_owned());
+        member.restart()?;
+    }
+    assert_eq!(run(&urls[2..], "get kept")?, "kept\nwrite\n");
+    Caller::new(&urls)?.ensure_same_hashes()
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use humantime::format_rfc3339_seconds;
-use kvd_backup::{RECOVERY_REQUEST_LIFE, recovery_request};
+use kvd_backup::{RECOVERY_REQUEST_LIFE, Revisions, recovery_request};
 use kvd_core::ids::{Index, MemberId};
 use kvd_inspect::doctor::{answering, best_survivor, lost_quorum, refusal};
 use kvd_inspect::metrics::{label, value};
@@ -31,6 +31,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 /// Compares the members that answer, and says which has the most. It refuses if a quorum answers. Without --data-dir, it
 /// changes nothing. With it, on that member's host, the member restarts itself as the only member of the cluster; nothing
 /// remains that could act again. Writes that only the silent members have are lost, so start these instead if you can.
+/// The revision rises as after a restore, so that all clients read again.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -45,6 +46,9 @@ pub(super) struct Recover {
     /// Continue although the cluster's scheduled backups may have later writes
     #[arg(long, conflicts_with = "backups")]
     without_backups: bool,
+    /// Keep the revision and the history; revisions may then repeat with other writes, unnoticed by clients that watch
+    #[arg(long)]
+    keep_revision: bool,
     /// Confirm that the silent members are stopped, and will stay stopped
     #[arg(long)]
     yes: bool,
@@ -78,6 +82,16 @@ impl Recover {
                           the value of its --backup-to, or --without-backups";
             return Ok(Outcome::failed(text.into(), Failure::error(advice)));
         }
+        let revisions = match (best.can_skip, self.keep_revision) {
+            (true, true) => Revisions::Continue,
+            (false, false) => {
+                let advice = "nothing was changed: 0.3.0 cannot raise the revision, so clients that watch could miss \
+                              writes. Upgrade that member; or add --keep-revision, and restart those clients afterwards";
+                return Ok(Outcome::failed(text.into(), Failure::error(advice)));
+            }
+            // 0.3.0 knows only this request.
+            _ => Revisions::Skip,
+        };
         let Some(data_dir) = &self.data_dir else {
             return Ok(Outcome::printed(text + &self.steps(global, &best)));
         };
@@ -92,7 +106,7 @@ impl Recover {
         {
             return Err(Failure::error("nothing was changed"));
         }
-        if !request(data_dir, &best).await? {
+        if !request(data_dir, &best, revisions).await? {
             let now = View::new(None, &Reader::new(global)?.read().await);
             let reason = match choose(&now) {
                 Err(changed) => return Err(changed),
@@ -121,6 +135,7 @@ struct Best {
     endpoint: String,
     last_index: u64,
     revision: i64,
+    can_skip: bool,
 }
 
 fn choose(view: &View) -> Result<Best, Failure> {
@@ -159,6 +174,7 @@ fn choose(view: &View) -> Result<Best, Failure> {
             endpoint: row.endpoint.clone(),
             last_index,
             revision: state.revision,
+            can_skip: !state.release.as_ref().is_some_and(|it| it.starts_with("0.3.")),
         }),
         None => refuse(
             "this needs the metrics of kvd 0.3.0 or later. Start a survivor once with --force-new-cluster instead",
@@ -208,8 +224,9 @@ impl Recover {
             Some(location) => format!(" --backups={}", word(&location.to_string_lossy())),
             None => if self.without_backups { " --without-backups" } else { "" }.to_owned(),
         };
+        let keep = if self.keep_revision { " --keep-revision" } else { "" };
         let recover = format!(
-            "kvctl cluster recover --endpoints={}{backups}",
+            "kvctl cluster recover --endpoints={}{backups}{keep}",
             word(&global.options.endpoints.join(","))
         );
         // The hosts of the chart's members are named after their pods.
@@ -230,8 +247,8 @@ impl Recover {
 }
 
 /// Leaves the request in the data directory for its life, and returns whether the member has taken it.
-async fn request(data_dir: &Path, best: &Best) -> Result<bool, Failure> {
-    let file = recovery_request(data_dir, MemberId(best.id), Index(best.last_index));
+async fn request(data_dir: &Path, best: &Best, revisions: Revisions) -> Result<bool, Failure> {
+    let file = recovery_request(data_dir, MemberId(best.id), Index(best.last_index), revisions);
     let failed = |error| Failure::error(format!("{}: {error}", file.display()));
     File::create(&file).map_err(failed)?;
     let deadline = Instant::now() + RECOVERY_REQUEST_LIFE;

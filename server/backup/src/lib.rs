@@ -23,7 +23,7 @@ mod seal;
 mod store;
 mod writer;
 
-pub use kvd_storage::datadir::{RECOVERY_REQUEST_LIFE, recovery_request};
+pub use kvd_storage::datadir::{RECOVERY_REQUEST_LIFE, Revisions, recovery_request};
 
 pub use self::plan::{Moment, Span, StateId};
 pub use self::recovery::{Recovered, Request, Verified};

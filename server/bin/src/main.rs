@@ -33,7 +33,7 @@ fn main() -> ExitCode {
 }
 
 fn serve(mut config: Config) -> ExitCode {
-    config.force_new_cluster |= kvd::process::is_recovering();
+    let is_recovering = kvd::process::resume_recovery(&mut config);
     if let Err(error) = kvd_telemetry::logs::install(&config.log) {
         return fail(&error.to_string(), 1);
     }
@@ -55,7 +55,7 @@ fn serve(mut config: Config) -> ExitCode {
     let ending = match served {
         Ok(ending) => ending,
         // The quorum may have returned meanwhile, and the member must then go on as before.
-        Err(error) if kvd::process::is_recovering() && !told_to_stop.is_begun() => {
+        Err(error) if is_recovering && !told_to_stop.is_begun() => {
             tracing::warn!(error = format!("{error:#}"), "the member restarts with its own flags");
             Ending::Rebuild
         }
@@ -65,8 +65,8 @@ fn serve(mut config: Config) -> ExitCode {
     match ending {
         // As in etcd, a removed member exits with code 0, because a restart would be useless.
         Ending::Stopped | Ending::Removed => ExitCode::SUCCESS,
-        Ending::Rebuild | Ending::Recover => {
-            let error = kvd::process::start_again(ending == Ending::Recover);
+        Ending::Rebuild | Ending::Recover(_) => {
+            let error = kvd::process::start_again(ending);
             fail(&format!("the process could not start itself again: {error}"), 1)
         }
     }

@@ -41,6 +41,7 @@ pub(crate) fn check_alarms(tables: &Tables, command: &Command) -> Result<(), Rej
         | Command::Auth(_)
         | Command::Quota(_)
         | Command::DeclareLost(_)
+        | Command::SkipRevisions(_)
         | Command::Dictionary(_) => false,
     };
     if stopped_by_corruption && tables.is_raised(AlarmKind::Corrupt) {

@@ -134,6 +134,8 @@ pub enum Command {
     DeclareLost(Vec<(ChangeId, Bytes)>),
     /// Copies a part of another cluster's history.
     Import(Import),
+    /// Raises the revision by so much, and compacts all history, so that every client has to read again.
+    SkipRevisions(u32),
 }
 
 /// Writes one key.
@@ -379,6 +381,7 @@ impl Command {
             | Self::Auth(_)
             | Self::Quota(_)
             | Self::DeclareLost(_)
+            | Self::SkipRevisions(_)
             | Self::Dictionary(DictionaryChange::Remove(_)) => false,
         }
     }

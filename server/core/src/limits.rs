@@ -36,6 +36,9 @@ pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 /// has 60 bits for a revision, and a restored cluster goes on counting.
 pub const COUNTER_MAX: u64 = 1_000_000_000_000_000_000;
 
+/// Revisions that a restore and a recovery skip: more than a cluster gives out between its last copy and its loss.
+pub const REVISIONS_SKIPPED: u32 = 1_000_000_000;
+
 /// Bytes that a lease without keys counts against the quota: about the memory that it takes (`tests/core/lease_memory.rs`).
 pub const LEASE_BYTES: u64 = 200;
 

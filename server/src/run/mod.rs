@@ -25,6 +25,7 @@ use kvd_member::threads::give_way;
 use kvd_net::encryption::Encryption;
 use kvd_net::listen::{self, ConnectionLimits, Endpoint, Guard};
 use kvd_net::shutdown::Shutdown;
+use kvd_storage::datadir::Revisions;
 use kvd_storage::datadir::call_off_start;
 use kvd_storage::datadir::has_suspect_state;
 use kvd_telemetry::logs::mute_consensus;
@@ -62,7 +63,7 @@ pub enum Ending {
     /// another state.
     Rebuild,
     /// An operator has asked the member to restart once with `--force-new-cluster`.
-    Recover,
+    Recover(Revisions),
 }
 
 /// Runs one member until it ends. Errors fit on one line.
@@ -119,7 +120,9 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             () = node.fence().rebuild_asked() => {}
             () = node.removed() => removed = true,
             () = Arc::clone(&incidents).observe(Arc::clone(&node)) => {}
-            () = recovery::requested(&node, &config.data_dir) => restart = Ending::Recover,
+            revisions = recovery::requested(&node, &config.data_dir) => {
+                restart = Ending::Recover(revisions);
+            }
             reason = fatal.raised() => return ending_for(&reason, &config, &told_to_stop),
         }
         if removed || told_to_stop.is_begun() {
@@ -159,7 +162,7 @@ fn why_it_ends(ending: &anyhow::Result<Ending>, fatal: &FatalSignal) -> String {
         (Err(error), _) => format!("it failed: {error:#}"),
         (Ok(Ending::Stopped), _) => "it was told to stop".to_owned(),
         (Ok(Ending::Removed), _) => "it was removed".to_owned(),
-        (Ok(Ending::Recover), _) => "`kvctl cluster recover` restarted it".to_owned(),
+        (Ok(Ending::Recover(_)), _) => "`kvctl cluster recover` restarted it".to_owned(),
         (Ok(Ending::Rebuild), Some(reason)) => format!("it restarted for a repair: {reason}"),
         (Ok(Ending::Rebuild), None) => "it restarted to fetch the state of the others".to_owned(),
     }

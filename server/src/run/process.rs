@@ -4,6 +4,11 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use kvd_config::Config;
+use kvd_storage::datadir::Revisions;
+
+use super::Ending;
+
 /// Makes every panic end the process at once, because the state behind it can no longer be trusted. Only a panic while
 /// a checkpoint store is opened is caught, so that a broken directory can be set aside.
 pub fn abort_on_panic() {
@@ -29,19 +34,19 @@ pub fn lock_memory() -> io::Result<()> {
 /// Only the process sets this variable, for itself, so no supervisor can repeat it.
 const RECOVERING: &str = "_KVD_RECOVERING";
 
-/// Whether this start is to act like one with `--force-new-cluster`.
-#[must_use]
-pub fn is_recovering() -> bool {
-    std::env::var_os(RECOVERING).is_some()
+/// Has this start act like one with `--force-new-cluster`, if it follows [`Ending::Recover`]. Returns whether it does.
+pub fn resume_recovery(config: &mut Config) -> bool {
+    let Some(revisions) = std::env::var_os(RECOVERING) else { return false };
+    (config.force_new_cluster, config.skips_revisions) = (true, revisions == "skip");
+    true
 }
 
 /// Restarts this program in the same process, with the same arguments. A member does this to fetch another state, so
 /// it needs no supervisor that restarts it. Returns only if the restart fails.
 ///
-/// The restart closes every file, socket and lock, and ends every thread. With `recovers`, that one start is
-/// [recovering](is_recovering).
+/// The restart closes every file, socket and lock, and ends every thread.
 #[must_use]
-pub fn start_again(recovers: bool) -> io::Error {
+pub fn start_again(ending: Ending) -> io::Error {
     match std::env::current_exe() {
         Ok(program) => {
             let mut again = Command::new(program);
@@ -50,9 +55,10 @@ pub fn start_again(recovers: bool) -> io::Error {
             if let Some(name) = words.next() {
                 again.arg0(name);
             }
-            match recovers {
-                true => again.env(RECOVERING, "1"),
-                false => again.env_remove(RECOVERING),
+            match ending {
+                Ending::Recover(Revisions::Skip) => again.env(RECOVERING, "skip"),
+                Ending::Recover(Revisions::Continue) => again.env(RECOVERING, "continue"),
+                _ => again.env_remove(RECOVERING),
             };
             again.args(words).exec()
         }

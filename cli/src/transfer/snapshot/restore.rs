@@ -14,8 +14,7 @@ use crate::failure::Failure;
 use crate::output::Outcome;
 use crate::output::progress::{self, Progress};
 
-/// More writes than a cluster receives between a snapshot and its loss.
-const REVISIONS_SKIPPED: i64 = 1_000_000_000;
+const REVISIONS_SKIPPED: i64 = kvd_core::limits::REVISIONS_SKIPPED as i64;
 
 /// Command-line arguments.
 #[derive(Args)]

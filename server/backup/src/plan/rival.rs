@@ -3,10 +3,9 @@
 //! A history lacks the last seconds of its cluster, and the moments before its retention. A rehearsal, or another cluster
 //! at the same location, may have just those.
 
-use super::{JUMP, Moment, PART_INTERVAL, PRECISION, Recorded};
+use kvd_core::limits::REVISIONS_SKIPPED;
 
-/// The revisions that a restore skips by default.
-const BUMP: i64 = 1_000_000_000;
+use super::{JUMP, Moment, PART_INTERVAL, PRECISION, Recorded};
 
 /// Only the history before or after `found`, of the same cluster, is no rival.
 pub(super) fn may_be_meant(other: &dyn Recorded, found: &dyn Recorded, moment: Moment) -> bool {
@@ -20,7 +19,7 @@ pub(super) fn may_be_meant(other: &dyn Recorded, found: &dyn Recorded, moment: M
         if is_later { (&found_revisions, &revisions) } else { (&revisions, &found_revisions) };
     let is_restored = *later.start() > earlier.end().saturating_add_unsigned(JUMP);
     // A restore at other addresses changes the cluster's id. Then only the revision at which it began shows its origin.
-    let is_continued = earlier.contains(&later.start().saturating_sub(BUMP));
+    let is_continued = earlier.contains(&later.start().saturating_sub(REVISIONS_SKIPPED.into()));
     let has_other_id = other.cluster().zip(found.cluster()).is_some_and(|(one, two)| one != two);
     if has_other_id && !is_continued {
         return true;

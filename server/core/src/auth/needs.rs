@@ -46,6 +46,7 @@ pub fn of_command(command: &Command, keys_of: KeysOf<'_>) -> Vec<Need> {
         | Command::Auth(_)
         | Command::Quota(_)
         | Command::DeclareLost(_)
+        | Command::SkipRevisions(_)
         | Command::Import(_)
         | Command::Dictionary(_)
         | Command::Downgrade(_)

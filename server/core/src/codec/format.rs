@@ -20,6 +20,9 @@ const THIRD_COMMANDS: u8 = 16;
 /// The highest number of a command in the fourth format.
 const FOURTH_COMMANDS: u8 = 17;
 
+/// The highest number of a command in the fifth format.
+const FIFTH_COMMANDS: u8 = 19;
+
 /// The version of a block with a compressed value.
 pub(crate) const COMPRESSED_BLOCK: u8 = 2;
 
@@ -36,7 +39,7 @@ pub enum Format {
     Fourth = 4,
     /// Adds shards of blocks, values that were declared lost, and imports.
     Fifth = 5,
-    /// Replaces shards and files of large values by files for all blocks.
+    /// Replaces shards and files of large values by files for all blocks, and adds entries that skip revisions.
     Sixth = 6,
 }
 
@@ -60,7 +63,8 @@ impl Format {
             (Some(..COMPRESSED), Some(..=SECOND_COMMANDS)) => Self::Second,
             (Some(..COMPRESSED), Some(..=THIRD_COMMANDS)) => Self::Third,
             (_, None | Some(..=FOURTH_COMMANDS)) => Self::Fourth,
-            _ => Self::Fifth,
+            (_, Some(..=FIFTH_COMMANDS)) => Self::Fifth,
+            _ => Self::Sixth,
         }
     }
 
@@ -109,6 +113,7 @@ mod tests {
             (Proposal::internal(Command::Auth(AuthChange::Disable)), Format::Second),
             (Proposal::internal(Command::Quota(remove)), Format::Third),
             (Proposal::internal(Command::DeclareLost(Vec::new())), Format::Fifth),
+            (Proposal::internal(Command::SkipRevisions(1)), Format::Sixth),
         ] {
             assert_eq!(Format::of_proposal(&encode_proposal(&proposal)), format, "{proposal:?}");
         }

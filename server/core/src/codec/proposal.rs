@@ -130,6 +130,7 @@ pub fn command_name(proposal: &Bytes) -> Option<&'static str> {
         17 => "Dictionary",
         18 => "DeclareLost",
         19 => "Import",
+        20 => "SkipRevisions",
         _ => return None,
     })
 }
@@ -274,6 +275,10 @@ fn write_command(out: &mut Writer, command: &Command) {
             out.u8(19);
             write_import(out, import);
         }
+        Command::SkipRevisions(count) => {
+            out.u8(20);
+            out.u64((*count).into());
+        }
     }
 }
 
@@ -314,6 +319,7 @@ fn read_command(input: &mut Reader) -> Result<Command, DecodeError> {
         17 => Command::Dictionary(read_dictionary_change(input)?),
         18 => Command::DeclareLost(input.list(|it| Ok((it.change()?, it.bytes()?)))?),
         19 => Command::Import(read_import(input)?),
+        20 => Command::SkipRevisions(input.u32()?),
         found => return Err(DecodeError::Tag { what: "command", found }),
     })
 }

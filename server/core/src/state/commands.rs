@@ -85,6 +85,10 @@ impl State {
                 Done::nothing(Response::Compact)
             }
             Command::Compact(compact) => self.compact(*compact),
+            Command::SkipRevisions(count) => {
+                self.revision.0 += i64::from(*count);
+                self.compact(Compact { revision: self.revision.0 })
+            }
             Command::LeaseGrant(grant) => self.lease_grant(index, *grant),
             Command::LeaseRevoke(revoke) => self.lease_revoke(revoke.id),
             Command::LeaseExpire(expire) => self.lease_expire(*expire),

@@ -84,6 +84,7 @@ impl View {
             | Command::ClusterVersion(_)
             | Command::Downgrade(_)
             | Command::DeclareLost(_)
+            | Command::SkipRevisions(_)
             | Command::Import(_)
             | Command::Dictionary(_)
             | Command::ReserveSeat(_) => Ok(()),

@@ -484,7 +484,10 @@ impl ApplyWorker {
                 let events = std::mem::take(&mut applied.events);
                 match &mut revisions {
                     Some(revisions) if !events.is_empty() => revisions.push(events),
-                    _ if applied.changed.keys() > 0 => revisions = None,
+                    // Also after skipped revisions, so that watchers which wait for one meet the compaction.
+                    _ if applied.revision_before.is_some_and(|it| it < applied.revision) => {
+                        revisions = None
+                    }
                     _ => {}
                 }
                 let proposed_here = reply.as_ref().is_some_and(Reply::is_proposer);

@@ -5,6 +5,7 @@
 //! is removed: every acknowledged write that is here stays, whether or not this member knew that it was committed. If
 //! the process is killed before the entry is durable, nothing has changed; after that, the member is alone.
 //!
+//! - For `kvctl cluster recover`, the same entry skips revisions, so no kill can leave the member alone without that.
 //! - The flag acts once: FORCED is written after the entry and before the member serves, and a start without the flag
 //!   removes it.
 //! - The flag is refused while a quorum runs. The refusal stands until an operator deletes `FORCE_REFUSED` or starts
@@ -68,10 +69,18 @@ pub(super) async fn append(
     own: MemberId,
     peer_urls: Vec<String>,
     removed: &[MemberId],
+    skips_revisions: bool,
 ) -> Result<(), StartError> {
-    let (vote, entry) = raft::alone(log, own, peer_urls).map_err(StartError::Entry)?;
+    let (vote, entry) =
+        raft::alone(log, own, peer_urls, skips_revisions).map_err(StartError::Entry)?;
     let removed = Vec::from_iter(removed.iter().map(MemberId::to_string)).join(",");
     tracing::warn!(entry = %entry.log_id, removed, "--force-new-cluster: this member continues as the only member");
+    if !skips_revisions && !removed.is_empty() {
+        tracing::warn!(
+            "if this member was behind, revisions repeat with other writes: restart all clients that watch, such as \
+             kube-apiserver"
+        );
+    }
     peer_side.refuse_former_members(entry.log_id.index, [own].into());
     // Both are queued before either is durable, in this order.
     log.save_vote(vote, Box::new(|_with_the_entry| {}));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use kvd_core::checkpoint::CheckpointStore as _;
+use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::excess::{check_name, check_urls};
 use kvd_core::ids::{Index, LogId, MemberId};
@@ -217,7 +218,13 @@ impl Starting {
                     dropped.extend(removed.iter().map(|member| (*member, last)));
                     self.mark(Marker::Dropped(dropped.clone())).await?;
                     self.peer_side.note_dropped(dropped);
-                    alone::append(self.log(), &self.peer_side, own, peer_urls, &removed).await?;
+                    let (skips, stores) =
+                        (self.facts.flags.skips_revisions, Arc::clone(&self.world.stores));
+                    if skips {
+                        self.blocking(move || stores.require(Format::Sixth)).await??;
+                    }
+                    alone::append(self.log(), &self.peer_side, own, peer_urls, &removed, skips)
+                        .await?;
                     // The markers follow the entry, and precede serving. If the process is killed in between, no member
                     // can have joined, so the flag does no harm if it acts again.
                     self.mark(Marker::Removed(false)).await?;

@@ -268,3 +268,15 @@ async fn only_watches_that_ask_get_previous_values() {
         assert_eq!((batch.events.len(), has_previous), (1, prev_kv));
     }
 }
+
+/// A client may resume its watch on a recovered member before that has applied the entry.
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_waits_for_a_skipped_revision_ends() {
+    let mut scene = Scene::new().await;
+    let (stream, mut messages) = WatchStream::open(&scene.watches, Caller::OWN);
+    stream.create(create(KeyRange::all(), Some(9))).await;
+    assert!(matches!(messages.next().await, Some(Ok(Message::Created { .. }))));
+    scene.apply(vec![Command::SkipRevisions(100)]).await;
+    let told = tokio::time::timeout(std::time::Duration::from_secs(60), messages.next()).await;
+    assert!(matches!(told, Ok(Some(Ok(Message::Compacted { mark: Revision(101), .. })))));
+}

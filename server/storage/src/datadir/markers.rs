@@ -281,23 +281,44 @@ pub const RECOVERY_REQUEST_LIFE: Duration = Duration::from_secs(10);
 /// The file by which an operator asks a running member to go on alone. Its name has the member and the last entry of its
 /// log, so it acts on no other member, and in no later outage.
 #[must_use]
-pub fn recovery_request(root: &Path, member: MemberId, last: Index) -> PathBuf {
-    root.join(path(&format!("RECOVER-{member}-{last}")))
+pub fn recovery_request(
+    root: &Path,
+    member: MemberId,
+    last: Index,
+    revisions: Revisions,
+) -> PathBuf {
+    let end = if revisions == Revisions::Continue { "-continue" } else { "" };
+    root.join(path(&format!("RECOVER-{member}-{last}{end}")))
+}
+
+/// The revisions after a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revisions {
+    /// They begin far above all that lost members may have given out.
+    Skip,
+    /// They follow the survivor's.
+    Continue,
 }
 
 /// Takes such a request, if there is one, so that `--force-new-cluster` acts at the next start even if it did at this one.
-pub fn take_recovery_request(root: &Path, member: MemberId, last: Index) -> io::Result<bool> {
+pub fn take_recovery_request(
+    root: &Path,
+    member: MemberId,
+    last: Index,
+) -> io::Result<Option<Revisions>> {
     let remove = |file: PathBuf| match std::fs::remove_file(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         removed => removed.map(|()| true),
     };
-    let request = recovery_request(root, member, last);
-    let age = request.metadata().and_then(|it| it.modified()).ok().and_then(|it| it.elapsed().ok());
-    let is_asked = age.is_some() && remove(request)? && age < Some(RECOVERY_REQUEST_LIFE);
-    if is_asked {
-        remove(root.join(path(FORCED)))?;
+    for revisions in [Revisions::Skip, Revisions::Continue] {
+        let request = recovery_request(root, member, last, revisions);
+        let age =
+            request.metadata().and_then(|it| it.modified()).ok().and_then(|it| it.elapsed().ok());
+        if age.is_some() && remove(request)? && age < Some(RECOVERY_REQUEST_LIFE) {
+            return remove(root.join(path(FORCED))).map(|_| Some(revisions));
+        }
     }
-    Ok(is_asked)
+    Ok(None)
 }
 
 pub(super) fn path(name: &str) -> PathBuf {
@@ -432,12 +453,13 @@ mod tests {
     fn a_request_to_recover_acts_once_and_only_while_it_is_new() {
         let (root, member, last) = (tempfile::tempdir().unwrap(), MemberId(7), Index(9));
         std::fs::create_dir(root.path().join(MEMBER)).unwrap();
-        let ask = || std::fs::File::create(recovery_request(root.path(), member, last)).unwrap();
-        let take = |last| take_recovery_request(root.path(), member, last).unwrap();
+        let request = recovery_request(root.path(), member, last, Revisions::Skip);
+        let ask = || std::fs::File::create(&request).unwrap();
+        let take = |last| take_recovery_request(root.path(), member, last).unwrap().is_some();
         let made = ask().metadata().unwrap().modified().unwrap();
         assert_eq!([take(last.next()), take(last), take(last)], [false, true, false]);
         ask().set_modified(made - RECOVERY_REQUEST_LIFE).unwrap();
-        assert!(!take(last) && !recovery_request(root.path(), member, last).exists());
+        assert!(!take(last) && !request.exists());
     }
 
     #[test]

@@ -93,6 +93,11 @@ impl Model {
             Command::Txn(txn) => txn.success.clone(),
             Command::Put(put) => vec![TxnOp::Put(put.clone())],
             Command::DeleteRange(delete) => vec![TxnOp::DeleteRange(delete.clone())],
+            Command::SkipRevisions(count) => {
+                *revision += i64::from(*count);
+                self.mark = *revision;
+                return;
+            }
             Command::Compact(compact) => {
                 if compact.revision > self.mark && compact.revision <= *revision {
                     self.mark = compact.revision;
