@@ -169,3 +169,26 @@ fn a_backup_with_later_writes_is_not_given_up_unseen() -> Result<()> {
     refuses(&urls[2..], &format!("{recover} --backups={location}"), "the backup has more")?;
     run(&urls[2..], &format!("{recover} --without-backups")).map(drop)
 }
+
+#[test]
+fn a_learner_with_more_than_the_surviving_voter_continues() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 3, &[])?;
+    let place = cluster.place()?;
+    let add = format!("member add m3 --learner --peer-urls={}", place.peer_url());
+    wait::ok("it is added", || run(&cluster.endpoints(), &add))?;
+    cluster.join(&place, &[0, 1, 2], &[])?;
+    let urls = cluster.endpoints();
+    wait::until("m0 knows it", || Ok(run(&urls[..1], "member list")?.contains(", m3,")))?;
+    cluster.member(0).terminate()?;
+    Caller::new(&urls[1..3])?.put("late", "write")?;
+    wait::until("m3 has it", || Ok(!run(&urls[3..], "get late --consistency=s")?.is_empty()))?;
+    (1..3).try_for_each(|member| cluster.member(member).kill())?;
+    cluster.member(0).spawn()?;
+    refuses(&urls[1..2], "cluster recover", "in --endpoints")?;
+    let said = wait::ok("the survivors are compared", || run(&urls[..1], "cluster recover"))?;
+    ensure!(said.contains("m3 has the most"), "{said}");
+    let data_dir = cluster.members()[3].data_dir().display();
+    run(&urls[..1], &format!("cluster recover --yes --data-dir={data_dir}"))?;
+    assert_eq!(run(&urls[3..], "get late")?, "late\nwrite\n");
+    Ok(())
+}

@@ -148,9 +148,10 @@ fn choose(view: &View) -> Result<Best, Failure> {
     }
     let Some((row, state)) = best_survivor(view) else {
         let reason = view.rows.iter().find_map(|row| row.state.as_ref().err());
-        let reason = terminal::key(reason.map_or(&b"only learners do"[..], String::as_bytes));
+        let reason = terminal::key(reason.map_or(&b"there is no endpoint"[..], String::as_bytes));
         return refuse(&format!(
-            "no voter answers ({reason}). If none starts, use `kvctl salvage`, or restore a backup"
+            "no member answers at these endpoints ({reason}). Give the members' client URLs in --endpoints; only if none \
+             of them starts, use `kvctl salvage`"
         ));
     };
     if lost_quorum(view).is_none() {

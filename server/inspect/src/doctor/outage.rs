@@ -28,16 +28,22 @@ pub fn lost_quorum(view: &View) -> Option<(usize, usize)> {
             all = all.max(1 + reached.len() + unreached.len());
         }
     }
-    (view.leader.is_none() && alive > 0 && 2 * alive <= all).then_some((alive, all))
+    (view.leader.is_none() && (alive > 0 || view.has_answer()) && 2 * alive <= all)
+        .then_some((alive, all))
 }
 
-/// The voter that would win an election among those that answer. It has every acknowledged write that any of them has.
+/// The member with the newest log among those that answer. A learner counts, because it may have acknowledged writes that
+/// the surviving voters lack.
 #[must_use]
 pub fn best_survivor(view: &View) -> Option<(&Row, &State)> {
-    let voters = answering(view).filter(|(row, _)| !row.is_learner);
     // Equal logs must give the same member in each run, in whichever order the endpoints are named.
-    voters.max_by_key(|(row, state)| {
-        (state.last_entry, state.last_entry.is_none().then_some(state.raft_index), row.id)
+    answering(view).max_by_key(|(row, state)| {
+        (
+            state.last_entry,
+            state.last_entry.is_none().then_some(state.raft_index),
+            !row.is_learner,
+            row.id,
+        )
     })
 }
 
