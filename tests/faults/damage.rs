@@ -432,3 +432,31 @@ fn a_deleted_secret_leaves_the_state_with_a_defragmentation() -> Result<()> {
     ensure!(caller.all(&endpoint, "new")?.0.iter().all(|kv| kv.value.len() == object(0).len()));
     Ok(())
 }
+
+#[test]
+fn salvage_joins_no_two_histories() -> Result<()> {
+    for (is_copy, evidence) in [(false, "founded or restored twice"), (true, "their log entry")] {
+        let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 1, &[])?;
+        let (caller, folder) = (Caller::new(&cluster.endpoints())?, memory_folder()?);
+        let [copy, other, file] = ["copy", "other", "file"].map(|name| folder.path().join(name));
+        let (live, member) = (directories(&cluster).remove(0), cluster.member(0));
+        member.terminate()?;
+        ensure!(programs::command("cp").arg("-a").args([&live, &copy]).status()?.success());
+        member.restart()?;
+        caller.put("discarded", "write")?;
+        member.terminate()?;
+        let (code, said) = salvage(&[live.clone(), copy.clone()], None)?;
+        ensure!(code == Some(0), "an old copy is of the same history: {said}");
+
+        fs::rename(&live, &other)?;
+        if is_copy {
+            fs::rename(&copy, &live)?;
+        }
+        member.restart()?;
+        (0..9).try_for_each(|_| caller.put("real", "write").map(drop))?;
+        member.terminate()?;
+        let (code, said) = salvage(&[live, other], Some(&file))?;
+        ensure!(code == Some(1) && said.contains(evidence) && !file.exists(), "{said}");
+    }
+    Ok(())
+}

@@ -10,6 +10,7 @@
 //! Like `--force-new-cluster`, it keeps entries that may not be committed, because they may have been acknowledged.
 
 mod chain;
+mod origin;
 mod source;
 
 use std::collections::BTreeSet;
@@ -95,6 +96,17 @@ pub enum Missing {
         /// Its last committed entry.
         entry: Index,
     },
+    /// Two directories disagree about their past, so no snapshot may be made of both.
+    #[error(
+        "a common history of {} and {}, because {why}; name only the directories of the one that you want",
+        directories[0].display(), directories[1].display()
+    )]
+    CommonHistory {
+        /// As they were named.
+        directories: [PathBuf; 2],
+        /// The evidence.
+        why: String,
+    },
     /// Too few logs have an end that is certain.
     #[error("perhaps writes after revision {0}: the end of the log is lost or damaged")]
     End(Revision),
@@ -130,6 +142,9 @@ impl Salvage {
         let (open, missing) = Default::default();
         let mut salvage = Self { sources, best: 0, open, missing, _scratch: scratch };
         salvage.replay()?;
+        if let Some(contradiction) = salvage.contradiction() {
+            return Ok(Self { missing: vec![contradiction], ..salvage });
+        }
         let rank = |at: &usize| {
             let view = salvage.sources[*at].state.view();
             (view.at(), std::cmp::Reverse(view.damaged_count()))
@@ -162,6 +177,7 @@ impl Salvage {
     /// Writes a snapshot, and returns its revision. If values are missing, it has no history, because older revisions would
     /// be wrong; and a missing key is deleted, in a new revision.
     pub fn write(mut self, file: &mut dyn Write) -> anyhow::Result<Revision> {
+        ensure!(self.contradiction().is_none(), "the directories have different histories");
         let state = &mut self.sources[self.best].state;
         ensure!(state.applied().index > Index(0), "no directory has a state that can be read");
         if self.missing.iter().any(|it| matches!(it, Missing::Key(_) | Missing::History(_))) {
@@ -187,15 +203,17 @@ impl Salvage {
             // Its further entries may have been replaced.
             own.retain(|id| *id <= source.committed());
             self.follow(at, &own, false)?;
+            self.sources[at].note_reach();
+        }
+        if self.contradiction().is_some() {
+            return Ok(());
         }
         let links = links(self.sources.iter().flat_map(Source::logs));
         let chain = chain::longest(self.sources.iter().map(|it| it.state.applied()), &links);
         self.find_forks(&chain, &links);
         for at in 0..self.sources.len() {
             self.follow(at, &chain, false)?;
-            let Source { state, holding, .. } = &mut self.sources[at];
-            let reached = (state.view().revision(), state.hash().folded());
-            holding.state = Some(reached).filter(|_| state.applied().index > Index(0));
+            self.sources[at].note_reach();
         }
         for at in 0..self.sources.len() {
             self.fill(at)?;
@@ -203,6 +221,18 @@ impl Salvage {
         }
         // A state may have reached a value only now.
         (0..self.sources.len()).try_for_each(|at| self.fill(at))
+    }
+
+    fn contradiction(&self) -> Option<Missing> {
+        let mut pairs =
+            self.sources.iter().flat_map(|one| self.sources.iter().map(move |it| [one, it]));
+        pairs.find_map(|pair| {
+            let why = pair[0].origin.contradiction(&pair[1].origin)?;
+            Some(Missing::CommonHistory {
+                directories: pair.map(|it| it.holding.directory.clone()),
+                why,
+            })
+        })
     }
 
     /// Notes the directories that have committed an entry which is not before the chain's end.
@@ -239,6 +269,7 @@ impl Salvage {
                 Err(ReadError::Damaged(_)) => break,
                 applied => drop(applied?),
             }
+            self.sources[at].note_hash();
         }
         self.sources[at].state.publish();
         Ok(())

@@ -1,11 +1,12 @@
 //! The state and the logs of one directory.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvd_core::ids::{ChangeId, LogId};
+use kvd_core::ids::{ChangeId, Index, LogId};
 use kvd_core::state::State;
 use kvd_core::view::{Hole, ReadError, View};
 use kvd_storage::datadir::{Stopped, open_copy};
@@ -14,6 +15,7 @@ use kvd_storage::log::Remains;
 use kvd_storage::sled_store::OpenError;
 
 use super::Holding;
+use super::origin::Origin;
 
 pub(super) struct Source {
     pub(super) holding: Holding,
@@ -24,6 +26,7 @@ pub(super) struct Source {
     pub(super) log: Option<Remains>,
     pub(super) older_logs: Vec<Remains>,
     pub(super) found: Stopped,
+    pub(super) origin: Origin,
     /// Whether it has committed entries that the newest history lacks.
     pub(super) is_forked: bool,
 }
@@ -80,15 +83,45 @@ impl Source {
             state: None,
             damage,
         };
-        Ok(Self {
+        let mut source = Self {
             holding,
             checkpoint: state.applied(),
             state,
             log,
             older_logs,
             found,
+            origin: Origin::default(),
             is_forked: false,
-        })
+        };
+        let links =
+            source.logs().flat_map(|log| log.ids().filter_map(|(id, _)| log.link(id).ok()?));
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        source.origin.entries =
+            links.map(|it| (it.entry.log_id, hasher.hash_one(it.entry.payload))).collect();
+        // A directory that was only restored has no history of its own; nor has a founder that was refused on a new disk.
+        if source.origin.entries.keys().any(|id| id.index > Index(1)) {
+            source
+                .origin
+                .directories
+                .extend(source.found.identity.map(|it| (it.member, it.incarnation)));
+        }
+        source.note_hash();
+        Ok(source)
+    }
+
+    /// Notes the hash of its state as it is now.
+    pub(super) fn note_hash(&mut self) {
+        self.origin.states.insert(self.state.applied(), self.state.hash().live);
+    }
+
+    /// Notes how far its own log has brought its state.
+    pub(super) fn note_reach(&mut self) {
+        let view = self.state.view();
+        let reached = (view.revision(), self.state.hash().folded());
+        self.holding.state = Some(reached).filter(|_| view.at().index > Index(0));
+        let known =
+            view.members().present.iter().filter_map(|(id, it)| Some((*id, it.incarnation?)));
+        self.origin.directories.extend(known);
     }
 
     /// The newest entry that it knows to be committed.
