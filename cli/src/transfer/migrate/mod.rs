@@ -100,6 +100,9 @@ enum MigrateCommand {
     Switch {
         #[command(flatten)]
         to: Target,
+        /// How long to wait for the new members, and then for `follow` to catch up
+        #[arg(long, value_name = "DURATION", default_value = "5s")]
+        wait: String,
         /// Accept writes again if the new cluster has not taken over by then
         #[arg(long, value_name = "DURATION", default_value = "30s")]
         give_up_after: String,
@@ -148,9 +151,10 @@ impl Run for Migrate {
             MigrateCommand::Follow { to, dry_run: false } => {
                 follow::run(global, &old, &to.side(global)?).await
             }
-            MigrateCommand::Switch { to, give_up_after } => {
+            MigrateCommand::Switch { to, wait, give_up_after } => {
+                let wait = crate::global::bounded(&wait)?;
                 let patience = crate::global::bounded(&give_up_after)?;
-                switch::run(global, &old, &to.side(global)?, patience).await
+                switch::run(global, &old, &to.side(global)?, wait, patience).await
             }
             MigrateCommand::Undo => switch::undo(&old).await,
         }

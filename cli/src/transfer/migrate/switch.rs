@@ -23,17 +23,24 @@ const LAG_MAX: Duration = Duration::from_millis(500);
 const LEASES_LEFT_MAX: usize = 1_000;
 /// For how long `follow` must be ready. Without renewals, the age of the hold is zero or one for up to two seconds.
 const STEADY: Duration = Duration::from_millis(2_200);
-/// How long `follow` may take to become ready.
-const CATCH_UP: Duration = Duration::from_secs(5);
+/// For how long `follow` may not run before a longer wait is given up.
+const ABSENCE_MAX: Duration = Duration::from_secs(30);
+
+const ABSENT: &str = "`kvctl migrate follow` is not running, or does not reach the new cluster";
 
 /// Stops writes, and waits until `follow` has handed over. If that takes too long, writes go on.
 pub(super) async fn run(
     global: &Global,
     old: &Side,
     new: &Side,
+    wait: Duration,
     patience: Duration,
 ) -> Result<Outcome, Failure> {
-    tokio::try_join!(old.reach(), new.reach())?;
+    let started = async {
+        let _explained_next = timeout(wait, new.started()).await;
+        new.reach().await
+    };
+    tokio::try_join!(old.reach(), started)?;
     let is_open = old.doors().await?.0 == Doors::Open;
     let v2 = V2::of(global, old).await;
     let mut uncompared = Vec::new();
@@ -45,9 +52,9 @@ pub(super) async fn run(
         note("comparing the history of both clusters");
         uncompared = members::compare(old, new).await?;
         while !checks::history(old, new).await?.1 {
-            wait_until_ready(old, new).await?;
+            wait_until_ready(old, new, wait).await?;
         }
-        wait_until_ready(old, new).await?;
+        wait_until_ready(old, new, wait).await?;
     }
     let _progress = Progress::new(old.called, "waiting until the new cluster has taken over");
     let begun = Instant::now();
@@ -80,14 +87,18 @@ pub(super) async fn run(
 }
 
 /// Waits until `follow` runs, and would copy the rest in under a second.
-async fn wait_until_ready(old: &Side, new: &Side) -> Result<(), Failure> {
+async fn wait_until_ready(old: &Side, new: &Side, wait: Duration) -> Result<(), Failure> {
     let begun = Instant::now();
-    let mut ready_since = begun;
+    let (mut ready_since, mut ran_at) = (begun, begun);
     loop {
-        match unready(old, new).await? {
+        let unready = match hold::age(new).await? {
+            Some(0..=1) => unready(old, new).await.inspect(|_| ran_at = Instant::now())?,
+            _ => Some(ABSENT.to_owned()),
+        };
+        match unready {
             None if ready_since.elapsed() > STEADY => return Ok(()),
             None => {}
-            Some(reason) if begun.elapsed() > CATCH_UP => {
+            Some(reason) if begun.elapsed() > wait || ran_at.elapsed() > ABSENCE_MAX => {
                 return Err(Failure::error(format!(
                     "the switch has not begun, and the old cluster is unchanged: {reason}"
                 )));
@@ -101,11 +112,6 @@ async fn wait_until_ready(old: &Side, new: &Side) -> Result<(), Failure> {
 /// Why a switch would take too long now. It measures how long `follow` takes for the revisions that are left.
 async fn unready(old: &Side, new: &Side) -> Result<Option<String>, Failure> {
     let left = leases::differing(old, new).await?;
-    if hold::age(new).await?.is_none_or(|seconds| !(0..=1).contains(&seconds)) {
-        return Ok(Some(
-            "`kvctl migrate follow` is not running, or does not reach the new cluster".to_owned(),
-        ));
-    }
     let revision = old.revision().await?;
     let deadline = Instant::now() + LAG_MAX;
     loop {
