@@ -201,3 +201,23 @@ fn shards_are_converted_once_all_members_are_upgraded() -> Result<()> {
     cluster.member(0).terminate()?;
     Refusal::of(&old, cluster.member(0).arguments(), None)?.ensure_says(&["format 6"])
 }
+
+#[test]
+fn a_downgrade_that_has_begun_can_finish() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &SHORT_LOG.map(str::to_owned))?;
+    let (endpoints, caller) = (cluster.endpoints(), Caller::new(&cluster.endpoints())?);
+    caller.ensure_same_hashes()?;
+    for at in 0..3 {
+        cluster.member(at).set_program(programs::command(released("e0150d2")?));
+        cluster.member(at).restart()?;
+        // Among upgraded members, these would begin the newest format.
+        for batch in 0..20 {
+            let puts = (0..100).map(|key| Op::put(format!("k/{batch}/{key}"), noise(1000)));
+            caller.run(async |it| it.commit(puts.fold(Txn::new(), Txn::then)).await)?;
+        }
+        caller.put("large", object(at as u64))?;
+        endpoints.iter().try_for_each(|endpoint| forget_log(endpoint))?;
+        ensure!(kvctl(cluster.member(at), &["del", "k/", "--prefix", "--yes"])? == "2000\n");
+    }
+    caller.ensure_same_hashes()
+}
