@@ -117,6 +117,22 @@ fn a_member_without_descriptors_says_so_and_deletes() -> Result<()> {
 }
 
 #[test]
+fn a_long_log_needs_few_descriptors() -> Result<()> {
+    let mut cluster = Cluster::start(&Program::kvd()?, 1, &[])?;
+    let (caller, member) = (Caller::new(&cluster.endpoints())?, cluster.member(0));
+    for _start in 0..2 {
+        let mut limited = programs::command("prlimit");
+        limited.arg("--nofile=128").arg(programs::kvd()?);
+        member.set_program(limited);
+        member.restart()?;
+        (0..200).try_for_each(|batch| put_batch(&caller, batch))?;
+        let open = fs::read_dir(format!("/proc/{}/fd", member.pid()))?.count();
+        ensure!(open < 64, "{open} files are open");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_replaced_state_stays_until_its_room_is_needed() -> Result<()> {
     in_private_mounts(&[Kind::Ext4.maker()], || {
         let (disk, others) = (LoopDisk::new(Kind::Ext4, 128 << 20)?, memory_folder()?);

@@ -144,6 +144,7 @@ impl LogFiles {
                 if file_bytes < head.file_bytes {
                     return Err(damaged(seq, file_bytes, "the file was cut"));
                 }
+                let file = folder.disk.open_immutable(&path).map_err(io)?;
                 self.heads.insert(seq, Own { file, header, head });
             }
             head => {
@@ -359,13 +360,13 @@ impl Replay {
 
     /// Makes the last frame durable, whatever the page cache reports. Returns the segment to continue; `None` if there
     /// is none, or if the last one was cut.
-    fn rewrite_last_frame(&self, folder: &Folder) -> Result<Option<Active>, LogError> {
+    fn rewrite_last_frame(&mut self, folder: &Folder) -> Result<Option<Active>, LogError> {
         let Some((&seq, last)) = self.segments.last_key_value() else { return Ok(None) };
         let path = folder.segment(seq);
         let length = usize::try_from(last.end - self.last_frame).unwrap_or(usize::MAX);
         let mut frame = vec![0; length];
-        let file = &last.file;
         let io = |source| failed("write last frame again in", &path, source);
+        let file = folder.disk.open(&path, OpenMode::Write).map_err(io)?;
         let read = file.read_at(&mut frame, self.last_frame).map_err(io)?;
         // A bit that was flipped while reading must not be written back.
         if read != length || !self.is_last_frame(&frame)? {
@@ -373,8 +374,9 @@ impl Replay {
         }
         file.write_all_at(&frame, self.last_frame).map_err(io)?;
         file.sync_data().map_err(io)?;
-        let (file, life, end) = (Arc::clone(file), last.life, last.end);
-        let active = Active { seq, file, life, end, file_bytes: last.file_bytes };
+        let Segment { life, end, file_bytes, .. } = *last;
+        self.segments.entry(seq).and_modify(|last| last.file = Arc::clone(&file));
+        let active = Active { seq, file, life, end, file_bytes };
         Ok((!self.cut).then_some(active))
     }
 

@@ -84,7 +84,17 @@ impl Flusher {
         let segment =
             Segment { file: spare.file, life, file_bytes, end: SECTOR as u64, index_max: 0 };
         self.shared.memory().segments.insert(spare.seq, segment);
+        previous.inspect(|full| self.close_for_writing(*full));
         Ok(true)
+    }
+
+    /// Otherwise the open files would grow with the log. If this fails, the segment keeps its descriptors.
+    fn close_for_writing(&self, seq: u64) {
+        if !self.lacks_descriptors()
+            && let Ok(file) = self.folder.disk.open_immutable(&self.folder.segment(seq))
+        {
+            self.shared.memory().segments.entry(seq).and_modify(|segment| segment.file = file);
+        }
     }
 
     /// Recycles or removes the oldest segment if it is no longer needed. By then, the purge is durable.
@@ -182,9 +192,9 @@ impl Flusher {
     /// the file.
     fn recycle(&mut self, seq: u64, segment: Segment) -> Result<(), LogError> {
         let path = self.folder.segment(seq);
-        let file = segment.file.as_ref();
         let describe = |source| failed("clear", &path, source);
-        if !has_space(fill(file, segment.end, segment.file_bytes), describe)? {
+        let file = self.folder.disk.open(&path, OpenMode::Write).map_err(describe)?;
+        if !has_space(fill(&*file, segment.end, segment.file_bytes), describe)? {
             // Removing the file makes room.
             return self.remove(seq);
         }
@@ -192,11 +202,10 @@ impl Flusher {
         if !self.rename_to_spare(&path)? {
             return Ok(());
         }
-        let (file, file_bytes) = (segment.file, segment.file_bytes);
         self.spares.push_back(Spare {
             seq: self.next_seq,
             file,
-            file_bytes,
+            file_bytes: segment.file_bytes,
             former: Some(segment.life),
         });
         self.next_seq += 1;
