@@ -217,6 +217,7 @@ impl DataDir {
         self.known.is_running = true;
         self.reject_aside()?;
         self.remove_stale()?;
+        unless_full(self.markers().repair())?;
         self.copy_format()
     }
 

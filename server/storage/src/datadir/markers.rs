@@ -212,6 +212,23 @@ impl MarkerFiles {
         }
     }
 
+    /// Writes the lasting markers again that differ from their copies, so that damage does not add up over the years.
+    pub(super) fn repair(&self) -> Result<(), DataDirError> {
+        let (names, found) = (self.list(MEMBER)?.unwrap_or_default(), self.read()?);
+        let text = |name: &str| read_text(&*self.disk, &self.root, &path(name)).ok().flatten();
+        for (name, marker) in [
+            (AWAITED, found.awaited_error.is_none().then_some(Marker::Awaited(found.awaited))),
+            (DROPPED, Some(Marker::Dropped(found.dropped))),
+            (DIVERGED, Some(Marker::Diverged(found.divergence))),
+            (ADOPTION, found.adoption.map(Marker::Adoption)),
+        ] {
+            if names.iter().any(|it| it == name) && text(name) != text(&copy_of(name)) {
+                marker.map_or(Ok(()), |marker| self.write(&marker))?;
+            }
+        }
+        Ok(())
+    }
+
     fn etcd_files(&self) -> Result<Option<EtcdFiles>, DataDirError> {
         let snap = snap::of_etcd(&*self.disk).map_err(|error| io_error(&self.root, error))?;
         let snap = snap.unwrap_or_default();
@@ -460,6 +477,19 @@ mod tests {
         assert_eq!([take(last.next()), take(last), take(last)], [false, true, false]);
         ask().set_modified(made - RECOVERY_REQUEST_LIFE).unwrap();
         assert!(!take(last) && !request.exists());
+    }
+
+    #[test]
+    fn a_marker_and_its_copy_repair_each_other() {
+        let disk = new_member();
+        let files = MarkerFiles::new(Arc::new(disk.clone()), Path::new(""));
+        let entry = LogId { index: Index(9), ..LogId::default() };
+        files.write(&Marker::Awaited(entry)).unwrap();
+        for name in [AWAITED, &copy_of(AWAITED), AWAITED] {
+            disk.spoil(&path(name), 0, crate::fs::BadSector::Zeros).unwrap();
+            files.repair().unwrap();
+            assert_eq!(files.read().unwrap().awaited, entry, "{name}");
+        }
     }
 
     #[test]
