@@ -12,6 +12,7 @@ use kvd_kit::{programs, wait};
 use kvd_tests::auth::kvctl;
 use kvd_tests::fault::caller::Caller;
 use kvd_tests::fault::metrics::{forget_log, metric};
+use kvd_tests::fault::refusal::Refusal;
 use kvd_tests::values::{noise, state_dir};
 
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
@@ -79,7 +80,7 @@ fn a_member_without_inodes_says_so_and_deletes() -> Result<()> {
     in_private_mounts(&[], || {
         let folder = tempfile::tempdir()?;
         run("mkdir d && mount -t tmpfs -o nr_inodes=200 none d", folder.path())?;
-        let cluster = Cluster::start_in(
+        let mut cluster = Cluster::start_in(
             &Program::kvd()?,
             &[folder.path().join("d")],
             &SHORT_LOG.map(str::to_owned),
@@ -95,6 +96,10 @@ fn a_member_without_inodes_says_so_and_deletes() -> Result<()> {
         run("rm -r d/other", folder.path())?;
         wait::ok("it takes writes", || put_batch(&caller, 0))?;
         forget_log(&cluster.endpoints()[0])?;
+        cluster.member(0).terminate()?;
+        run("cd d && ! touch $(seq 200)", folder.path())?;
+        Refusal::of(&programs::kvd()?, cluster.member(0).arguments(), None)?
+            .ensure_says(&["the file system has no free inodes"])?;
         run("umount --lazy d", folder.path())
     })
 }

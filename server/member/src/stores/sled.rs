@@ -139,7 +139,15 @@ impl Shared {
                 Err(OpenError::NoSpace) => {
                     self.volume.note_failed_write();
                     let _told_by_the_next_attempt = self.volume.make_room_for_start();
-                    self.open_state(&path)?
+                    self.open_state(&path).map_err(|error| {
+                        match (error, self.volume.room().shortage) {
+                            (OpenError::NoSpace, Some(shortage)) => OpenError::Io {
+                                dir: path.clone(),
+                                error: io::Error::other(shortage),
+                            },
+                            (error, _) => error,
+                        }
+                    })?
                 }
                 opened => opened?,
             };
