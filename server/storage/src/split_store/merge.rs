@@ -34,14 +34,18 @@ pub struct Effort {
     pub dead_one_in: u64,
     /// Garbage counts only in files below this [number](SplitStore::next_number), so that the work has an end.
     pub files_below: u64,
-    /// Whether there is room for copies that free nothing, and may take more space than their originals.
-    pub may_grow: bool,
+    /// Free bytes above the reserve. A copy that frees nothing must not take the last of them from the clients.
+    pub growth_bytes: u64,
 }
 
 impl Effort {
     /// For a large volume. Freeing a byte copies at most three.
-    pub const USUAL: Self =
-        Self { room_bytes: u64::MAX, dead_one_in: 4, files_below: u64::MAX, may_grow: true };
+    pub const USUAL: Self = Self {
+        room_bytes: u64::MAX,
+        dead_one_in: 4,
+        files_below: u64::MAX,
+        growth_bytes: u64::MAX,
+    };
 }
 
 /// The result of [`SplitStore::merge`].
@@ -70,7 +74,7 @@ impl SplitStore {
         }
         let (sizes, inside_bytes) = (self.sizes(), self.catalog().inside_bytes());
         let is_crowded = inside_bytes > (self.options.plan)().newest_bytes() / 2;
-        let converts = effort.may_grow
+        let converts = effort.growth_bytes > 0
             && (is_crowded || sizes.iter().any(|file| file.is_outdated))
             && (self.options.raise)(Format::Sixth)? >= Format::Sixth;
         let file_bytes = self.options.file_bytes();
@@ -204,7 +208,8 @@ fn choose(
         let is_sparse = effort.dead_one_in.saturating_mul(it.bytes - it.live) >= it.bytes;
         let is_old = it.number < effort.files_below || file::is_shard(it.number);
         // With their outlines, long keys take twice the space.
-        let is_converted = converts && it.is_outdated && 2 * it.live <= effort.room_bytes;
+        let is_converted =
+            converts && it.is_outdated && it.live < effort.growth_bytes.min(effort.room_bytes / 2);
         it.is_damaged || is_sparse && is_old || is_converted
     };
     if let Some(&Size { needs_packing, .. }) = files.iter().find(is_due) {
@@ -264,6 +269,15 @@ mod tests {
         assert_eq!(chosen(&files, 1 << 30), [3, 1]);
         assert_eq!(chosen(&files, 100), [3], "the emptiest goes first if space is short");
         assert_eq!(chosen(&[(90_000, 40_000); 2], 1 << 30), [0], "a large one goes alone");
+    }
+
+    #[test]
+    fn a_conversion_leaves_room_for_writes() {
+        let old = Size { bytes: 1000, live: 1000, is_outdated: true, ..Size::default() };
+        let with = |growth_bytes| {
+            choose(vec![old], Effort { growth_bytes, ..Effort::USUAL }, 9000, true).unwrap()
+        };
+        assert_eq!([with(900), with(1100)], [Choice::None, Choice::Copy(vec![0])]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decides which part of the store is worth a copy. Does no I/O.
 
-use kvd_storage::space::{Level, Plan, Room, stored};
+use kvd_storage::space::{Plan, Room, stored};
 use kvd_storage::split_store::Effort;
 
 use crate::limits::{
@@ -15,7 +15,7 @@ pub(super) fn effort(room: Room, is_asked: bool) -> Effort {
         (false, true) => u64::MAX,
         (false, false) => RECLAIM_DEAD_ONE_IN,
     };
-    Effort { room_bytes, dead_one_in, files_below: u64::MAX, may_grow: room.level == Level::Plenty }
+    Effort { room_bytes, dead_one_in, files_below: u64::MAX, growth_bytes: room.growth_bytes() }
 }
 
 /// Whether there is room for a copy of so many live bytes.
