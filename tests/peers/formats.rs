@@ -206,10 +206,14 @@ fn shards_are_converted_once_all_members_are_upgraded() -> Result<()> {
 fn a_downgrade_that_has_begun_can_finish() -> Result<()> {
     let mut cluster = Cluster::start_in_memory(&Program::kvd()?, 3, &SHORT_LOG.map(str::to_owned))?;
     let (endpoints, caller) = (cluster.endpoints(), Caller::new(&cluster.endpoints())?);
-    caller.ensure_same_hashes()?;
+    for member in cluster.members() {
+        let heard = || member.log().iter().filter(|it| it.contains("established TCP")).count();
+        wait::until("it has heard both others", || Ok(heard() >= 2))?;
+    }
     for at in 0..3 {
         cluster.member(at).set_program(programs::command(released("e0150d2")?));
         cluster.member(at).restart()?;
+        cluster.members()[at + 1..].iter().try_for_each(|it| it.wait_log("has gone back"))?;
         // Among upgraded members, these would begin the newest format.
         for batch in 0..20 {
             let puts = (0..100).map(|key| Op::put(format!("k/{batch}/{key}"), noise(1000)));

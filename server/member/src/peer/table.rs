@@ -267,6 +267,11 @@ impl Peers {
     /// Notes a member's minor version of the protocol.
     pub(crate) fn heard_version(&self, member: MemberId, minor: u32) {
         let before = self.change(member, |it| it.minor.replace(minor));
+        if before > Some(minor) {
+            // Before the next tick, a checkpoint could begin a format that keeps this member from following it.
+            self.hurry();
+            tracing::info!(%member, "another member has gone back to an older release");
+        }
         if minor < PREVIOUS_MINOR && before.is_none_or(|before| before >= PREVIOUS_MINOR) {
             tracing::warn!(%member, "another member is refused: it runs {OUTDATED}");
         }
