@@ -39,6 +39,7 @@ scenes![
     a_state_is_kept_if_its_damage_has_passed,
     a_lost_cut_or_exchanged_file_is_refused_at_the_start,
     freeing_space_copies_only_the_file_with_garbage,
+    a_block_that_dies_during_its_merge_stays_dead,
     merged_values_lie_in_key_order,
     the_format_is_a_promise,
 ];
@@ -504,6 +505,23 @@ fn freeing_space_copies_only_the_file_with_garbage() {
     assert!(copied.abs_diff(file_bytes / 2) < 100, "{copied} bytes");
     assert_eq!(member.bytes_on_disk(), 5 * file_bytes + copied);
     member.assert_whole();
+}
+
+fn a_block_that_dies_during_its_merge_stays_dead() {
+    let mut member = Member::with_files(1);
+    (0..8).for_each(|key| member.apply(delete(key)));
+    member.compact();
+    member.checkpoint().unwrap();
+    member.apply(delete(8));
+    member.compact();
+    let (checkpoint, store) = (member.state.checkpoint(), Arc::clone(&member.store));
+    let (meta, once) = (checkpoint.meta.clone(), std::sync::Once::new());
+    member.disk.on_sync(move || once.call_once(|| store.commit(&checkpoint).unwrap()));
+    assert!(member.merge().unwrap());
+    member.disk.on_sync(|| {});
+    member.state.checkpointed(&meta);
+    member.checkpoint().expect("the merged file does not fit the state");
+    member.after_power_cut(0).unwrap().assert_whole();
 }
 
 fn merged_values_lie_in_key_order() {

@@ -90,7 +90,7 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
     ("late-date-trusted", BACKUPS, " instead of "),
     ("leader-assumed", Scene("reads::a_leader_that_is_cut_off_answers_no_read"), "a leader answered a read without a quorum"),
     ("lost-without-asking", Scene("patterns::a_silent_member_may_have_the_last_copy"), "the last copy was given up"),
-    ("merge-revives-blocks", VALUES, "lacks its dictionary"),
+    ("merge-revives-blocks", DURING_MERGE, "does not fit the state"),
     ("newest-history-assumed", BACKUPS, "one of several histories was chosen"),
     ("older-chain-unused", BACKUPS, "does not match its content"),
     ("part-unchecked", BACKUPS, "a cut part was accepted"),
@@ -127,6 +127,7 @@ const FOUND_BY_SCRIPTS: &[(&str, Script<'_>, &str)] = &[
 
 const QUOTAS: Script<'_> = Scene("quota::all_members_decide_alike");
 const BACKUPS: Script<'_> = Scene("backups::a_restore_is_exact_or_refused");
+const DURING_MERGE: Script<'_> = Scene("values::a_block_that_dies_during_its_merge_stays_dead");
 const VALUES: Script<'_> = Scene("values::power_cuts_and_full_disks_lose_no_value");
 
 fn is_wanted(mutant: &str) -> bool {
