@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -91,8 +91,14 @@ impl Figures {
 }
 
 impl Load {
-    /// Makes the writes, each client one after the other. Every client has its own connection.
-    pub(super) async fn run(self, global: &Global, clients: usize) -> Result<Figures, Failure> {
+    /// Makes the writes, each client one after the other. Every client has its own connection. Once `stop` is set, it only
+    /// waits for the writes in flight.
+    pub(super) async fn run(
+        self,
+        global: &Global,
+        clients: usize,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<Figures, Failure> {
         let (load, next) = (Arc::new(self), Arc::new(AtomicU64::new(0)));
         let figures = Arc::new(Mutex::new(Figures::default()));
         let (begun, progress) = (Instant::now(), Arc::new(Progress::new(global.called, "writing")));
@@ -100,9 +106,11 @@ impl Load {
         for _ in 0..clients {
             let client = global.client()?;
             let (load, next, figures) = (load.clone(), next.clone(), figures.clone());
-            let progress = progress.clone();
+            let (progress, stop) = (progress.clone(), stop.clone());
             writers.spawn(async move {
-                while let Some(number) = load.turn(&next, begun).await {
+                while let Some(number) = load.turn(&next, begun).await
+                    && !stop.load(Ordering::Relaxed)
+                {
                     progress.items(number, load.all());
                     let sent = Instant::now();
                     let value = Bytes::from(vec![0; load.value_bytes]);

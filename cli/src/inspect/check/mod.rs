@@ -5,6 +5,9 @@ mod datascale;
 mod load;
 mod perf;
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use clap::{Args, Subcommand};
 use kvd_client::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use kvd_client::{Client, prefix_end};
@@ -94,13 +97,19 @@ impl Options {
     /// Puts the load on the cluster. An interrupted check deletes its keys, too.
     async fn run(&self, load: Load, global: &Global, client: &Client) -> Result<Figures, Failure> {
         let (mut signals, prefix) = (Signals::new()?, load.prefix.clone());
+        let stop = Arc::default();
+        let mut writes = Box::pin(load.run(global, self.size()?.clients(), &stop));
         tokio::select! {
-            figures = load.run(global, self.size()?.clients()) => figures,
-            _ = signals.next() => {
-                self.clean_up(client, &prefix).await?;
-                Err(Failure::error("context canceled"))
-            }
+            figures = &mut writes => return figures,
+            _ = signals.next() => stop.store(true, Ordering::Relaxed),
         }
+        // A write that arrived after the delete would leave a key, for which the next check refuses the prefix.
+        tokio::select! {
+            _ = writes => {}
+            _ = signals.next() => {}
+        }
+        self.clean_up(client, &prefix).await?;
+        Err(Failure::error("context canceled"))
     }
 
     /// Deletes the written keys, and does what was asked for after that.
