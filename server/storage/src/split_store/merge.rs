@@ -207,13 +207,17 @@ fn choose(
     let is_due = |it: &&Size| {
         let is_sparse = effort.dead_one_in.saturating_mul(it.bytes - it.live) >= it.bytes;
         let is_old = it.number < effort.files_below || file::is_shard(it.number);
-        // With their outlines, long keys take twice the space.
-        let is_converted =
-            converts && it.is_outdated && it.live < effort.growth_bytes.min(effort.room_bytes / 2);
-        it.is_damaged || is_sparse && is_old || is_converted
+        it.is_damaged || is_sparse && is_old
     };
-    if let Some(&Size { needs_packing, .. }) = files.iter().find(is_due) {
-        let alike = files.iter().filter(is_due).filter(|it| it.needs_packing == needs_packing);
+    let mut due = (Vec::from_iter(files.iter().filter(is_due)), effort);
+    if due.0.is_empty() && converts {
+        // With their outlines, long keys take twice the space.
+        let room_bytes = effort.growth_bytes.min(effort.room_bytes / 2);
+        let outdated = files.iter().filter(|it| it.is_outdated && stored(it.live) <= room_bytes);
+        due = (outdated.collect(), Effort { room_bytes, ..effort });
+    }
+    if let (Some(&&Size { needs_packing, .. }), effort) = (due.0.first(), due.1) {
+        let alike = due.0.iter().filter(|it| it.needs_packing == needs_packing);
         return match fitting(alike.map(|file| (file.number, file.live)), effort, file_bytes) {
             due if due.is_empty() => Err(StoreError::NoSpace),
             due => Ok(if needs_packing { Choice::Pack(due) } else { Choice::Copy(due) }),
@@ -273,11 +277,11 @@ mod tests {
 
     #[test]
     fn a_conversion_leaves_room_for_writes() {
-        let old = Size { bytes: 1000, live: 1000, is_outdated: true, ..Size::default() };
+        let old = Size { bytes: 1 << 20, live: 1 << 20, is_outdated: true, ..Size::default() };
         let with = |growth_bytes| {
-            choose(vec![old], Effort { growth_bytes, ..Effort::USUAL }, 9000, true).unwrap()
+            choose(vec![old; 3], Effort { growth_bytes, ..Effort::USUAL }, 9 << 20, true).unwrap()
         };
-        assert_eq!([with(900), with(1100)], [Choice::None, Choice::Copy(vec![0])]);
+        assert_eq!([with(900 << 10), with(1500 << 10)], [Choice::None, Choice::Copy(vec![0])]);
     }
 
     #[test]
