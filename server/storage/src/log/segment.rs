@@ -87,7 +87,10 @@ impl Folder {
 
     /// Removes a file of the log that is no longer needed.
     pub(super) fn remove(&self, path: &Path) -> Result<(), LogError> {
-        self.disk.remove_file(path).map_err(|source| failed("remove", path, source))
+        match self.disk.remove_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(|source| failed("remove", path, source)),
+        }
     }
 
     /// Renames a file to the name of a spare, durably.

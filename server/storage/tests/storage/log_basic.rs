@@ -380,3 +380,23 @@ fn who_waits_without_a_record_is_told_in_a_full_segment_too() {
         }
     }
 }
+
+#[test]
+fn a_deleted_segment_without_a_descriptor_is_purged_like_any_other() {
+    let body = || {
+        let folder = tempfile::tempdir()?;
+        let disk = Arc::new(RealDisk::new(folder.path()));
+        let (log, mut flusher) = RaftLog::open(disk.clone(), Path::new(DIR), options(8192, 0))?;
+        append(&log, entries(1, 1..=60, 1500));
+        drive(&mut flusher);
+        disk.remove_file(&Path::new(DIR).join(&disk.list(Path::new(DIR))?[8]))?;
+        log.restore_deleted();
+        drive(&mut flusher);
+        log.purge(log_id(1, 59));
+        drive(&mut flusher);
+        let (log, _flusher) = RaftLog::open(disk, Path::new(DIR), options(8192, 0))?;
+        assert_eq!(read(&log, 60, 61), entries(1, 60..=60, 1500));
+        Ok(())
+    };
+    kvd_kit::isolate::in_own_process(&["prlimit", "--nofile=64"], body).unwrap();
+}

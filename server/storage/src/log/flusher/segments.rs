@@ -116,7 +116,7 @@ impl Flusher {
         let unused = segment.file_bytes - segment.end;
         let bytes = self.segment_bytes();
         let fits = (bytes / 2..=2 * bytes).contains(&segment.file_bytes);
-        if wanted && fits && unused <= CLEAR_BYTES_MAX {
+        if wanted && fits && unused <= CLEAR_BYTES_MAX && segment.file.len().is_ok() {
             self.recycle(seq, segment)?;
         } else {
             self.remove(seq)?;
@@ -140,6 +140,12 @@ impl Flusher {
             self.shared.memory().segments.iter().map(|(seq, it)| (*seq, Arc::clone(&it.file))),
         );
         for (seq, deleted) in all.into_iter().filter(|(seq, _)| !present.contains(seq)) {
+            // A segment without a descriptor is gone for good. The member serves on, and may purge it before its next start.
+            if let Err(error) = deleted.len() {
+                let file = self.folder.segment(seq);
+                tracing::warn!(file = %file.display(), %error, "a deleted file cannot be written again");
+                continue;
+            }
             let (path, mut copy) = (self.folder.temporary(seq), None);
             let copied = self
                 .folder
