@@ -9,6 +9,7 @@ use kvd_backup::{Content, Health, Key, Location, Member, Repository, Schedule, S
 use kvd_config::BackupConfig;
 use kvd_core::command::Entry;
 use kvd_core::ids::{ClusterId, Index};
+use kvd_core::lineage::Lineage;
 use kvd_core::view::View;
 use kvd_member::node::Node;
 use kvd_member::request::Backup;
@@ -94,12 +95,13 @@ impl Member for Source {
         self.node.header().cluster_id
     }
 
-    fn went_on_alone(&self) -> bool {
-        self.node.journal().went_on_alone()
+    fn lineage(&self) -> Lineage {
+        self.node.journal().lineage()
     }
 
     fn leads(&self) -> bool {
-        self.node.leads() && !self.node.fence().is_raised()
+        // A new directory of backups takes the history's id, which a leader chooses a moment after its election.
+        self.node.leads() && !self.node.fence().is_raised() && self.lineage().id().is_some()
     }
 
     fn view(&self) -> View {

@@ -530,6 +530,8 @@ pub struct Report {
     pub writers: ::core::option::Option<Writers>,
     #[prost(uint64, optional, tag = "17")]
     pub journaled: ::core::option::Option<u64>,
+    #[prost(string, tag = "18")]
+    pub lineage: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Writers {

@@ -24,9 +24,10 @@ use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::ids::{ClusterId, Incarnation, LogId, MemberId, Revision};
 use kvd_core::limits::COUNTER_MAX;
+use kvd_core::lineage::{Cause, Lineage};
 use kvd_core::member_id;
 use kvd_core::snapshot::Piece;
-use kvd_core::snapshot::founding::Founding;
+use kvd_core::snapshot::founding::{Founding, entry_before};
 use kvd_etcd_files::SnapshotFile;
 use kvd_storage::datadir::{DataDir, Identity, Marker, NewMemberDir, Stopped};
 use kvd_storage::fs::{Disk, RealDisk};
@@ -105,15 +106,17 @@ pub fn restore(options: &Restore) -> anyhow::Result<Restored> {
     let name = options.file.display();
     let mut file = SnapshotFile::open(&options.file).with_context(|| name.to_string())?;
     let needs_hash = !options.skip_hash_check;
-    let read =
-        |take: Take<'_>| file.checked_pieces(needs_hash, take).with_context(|| name.to_string());
+    let read = |take: Take<'_>| {
+        file.checked_pieces(needs_hash, take).with_context(|| name.to_string())?;
+        Ok(file.lineage())
+    };
     let restored = create(read, options)?;
     Ok(Restored { warnings: file.warnings(), ..restored })
 }
 
 /// Creates a data directory from a state that was checked, instead of the options' file.
 pub fn restore_from(mut file: SnapshotFile<File>, options: &Restore) -> anyhow::Result<Restored> {
-    let restored = create(pieces_of(&mut file), options)?;
+    let restored = create(|take| pieces_of(&mut file)(take).map(|()| file.lineage()), options)?;
     Ok(Restored { warnings: file.warnings(), ..restored })
 }
 
@@ -124,8 +127,9 @@ pub fn pieces_of(
     |take| file.pieces(|piece| Ok(take(piece)?))
 }
 
+/// `read` returns the snapshot's history.
 fn create(
-    read: impl FnOnce(Take<'_>) -> anyhow::Result<()> + Send,
+    read: impl FnOnce(Take<'_>) -> anyhow::Result<Lineage> + Send,
     options: &Restore,
 ) -> anyhow::Result<Restored> {
     let config = member_flags(options)?;
@@ -194,7 +198,7 @@ fn ids(config: &Config) -> (ClusterId, MemberId) {
 }
 
 fn build(
-    read: impl FnOnce(Take<'_>) -> anyhow::Result<()> + Send,
+    read: impl FnOnce(Take<'_>) -> anyhow::Result<Lineage> + Send,
     config: &Config,
     root: &Path,
     revisions_skipped: i64,
@@ -206,8 +210,11 @@ fn build(
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(root));
     let mut data_dir = DataDir::open_or_create(Arc::clone(&disk), root, Some(identity))?;
     let members = Membership { voters: vec![founders.keys().copied().collect()], nodes: founders };
-    let founding = Founding::default();
+    let (founding, mut parent) = (Founding::default(), Lineage::default());
+    let read = |take: Take<'_>| read(take).map(|lineage| parent = lineage);
     let meta = write_first_state(read, &mut data_dir, founding, members, revisions_skipped)?;
+    let lineage = parent.child(Cause::Restore, entry_before(meta.applied));
+    data_dir.markers().write(&Marker::History(lineage))?;
     data_dir.markers().write(&Marker::Founding(false))?;
     match &config.wal_dir {
         Some(folder) => begin_log_outside(&mut data_dir, folder, meta.applied, random)?,

@@ -178,12 +178,13 @@ impl Salvage {
     /// be wrong; and a missing key is deleted, in a new revision.
     pub fn write(mut self, file: &mut dyn Write) -> anyhow::Result<Revision> {
         ensure!(self.contradiction().is_none(), "the directories have different histories");
-        let state = &mut self.sources[self.best].state;
+        let Source { state, found, .. } = &mut self.sources[self.best];
         ensure!(state.applied().index > Index(0), "no directory has a state that can be read");
         if self.missing.iter().any(|it| matches!(it, Missing::Key(_) | Missing::History(_))) {
             leave_out(state, &self.missing, self.open)?;
         }
-        let mut plan = Plan::new(state.capture().without_dictionaries());
+        let mut plan =
+            Plan::new(state.capture().without_dictionaries()).with_lineage(&found.lineage);
         while plan.step(Access::Disk)? {}
         let (mut stream, mut hash) = (plan.finish()?, digest::Context::new(&digest::SHA256));
         while let Some(bytes) = stream.next_bytes(WRITE_BYTES, Access::Disk)? {

@@ -14,7 +14,7 @@
 //! The modules form layers. Each imports only from its own layer and from earlier ones, without a circle:
 //!
 //! ```text
-//!   values      ids, limits, range, event, mutants, member_id, lease
+//!   values      ids, limits, range, event, mutants, member_id, lineage, lease
 //!   requests    command, auth, outcome, meter
 //!   bytes       checkpoint, codec
 //!   data        compression, quota, tables, members, sessions, mvcc, watch, admission
@@ -37,6 +37,7 @@ pub mod excess;
 pub mod ids;
 pub mod lease;
 pub mod limits;
+pub mod lineage;
 pub mod member_id;
 pub mod members;
 pub mod meter;

@@ -4,7 +4,7 @@
 //! ```text
 //!   alarm, auth, authRoles, authUsers, cluster, lease, members, members_removed    etcd's messages
 //!   key                  each record under its change, as kvd stores it
-//!   meta                 index, term, voters, compaction mark
+//!   meta                 index, term, voters, compaction mark; kvd's history
 //!   x-kvd                what only kvd knows: the header and all table rows, as members send them to each other
 //! ```
 //!

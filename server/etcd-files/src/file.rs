@@ -12,6 +12,7 @@ use std::thread;
 
 use kvd_core::command::Entry;
 use kvd_core::ids::Revision;
+use kvd_core::lineage::Lineage;
 use kvd_core::snapshot::stream_file::{self, HEAD_BYTES, Head};
 use kvd_core::snapshot::{Capture, Packer, Piece};
 use kvd_core::view::{Access, KvHash, Record, View};
@@ -187,6 +188,13 @@ impl<S: ReadAt + Sync> SnapshotFile<S> {
             return Ok(Self { source, size_bytes: found, has_hash: false, format, data_dir: None });
         }
         Err(FileError::Size { found, expected })
+    }
+
+    /// The history of a state that was checked before.
+    #[must_use]
+    pub fn lineage(&self) -> Lineage {
+        let Format::Database(Some(state)) = &self.format else { return Lineage::default() };
+        state.database.lineage.clone()
     }
 
     /// Whether the file ends with a SHA-256.

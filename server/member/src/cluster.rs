@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kvd_core::ids::{Index, MemberId};
+use kvd_core::lineage::Lineage;
 use kvd_core::view::View;
 use kvd_proto::peer::Report;
 use tokio::sync::watch;
@@ -28,6 +29,8 @@ pub(crate) struct Cluster {
     /// The last entry that the journal of backups has; `None` without backups. Followers learn it from the leader, so
     /// that any of them can continue the journal.
     pub(crate) journaled: Option<watch::Sender<Index>>,
+    /// The history of this member's log.
+    pub(crate) lineage: watch::Sender<Lineage>,
 }
 
 impl Cluster {
@@ -61,6 +64,7 @@ impl Cluster {
             room: Some(self.space.report()),
             writers: Some(self.budgets.writes.report()),
             journaled: self.journaled.as_ref().map(|it| it.borrow().0),
+            lineage: self.lineage.borrow().encode(),
             ..self.unlogged.tell(self.handovers.report())
         }
     }
@@ -69,11 +73,28 @@ impl Cluster {
     pub(crate) fn note_report(&self, from: MemberId, report: &Report) {
         self.handovers.note(from, report);
         self.unlogged.note(report);
+        self.note_lineage(from, Lineage::decode(&report.lineage));
         if let Some((own, index)) = self.journaled.as_ref().zip(report.journaled)
             && self.leader() == Some(from)
         {
             own.send_replace(Index(index));
         }
+    }
+
+    /// Copies the id of the history. Two leaders may have chosen one each, if the first failed before it told the others;
+    /// then the present leader's counts.
+    fn note_lineage(&self, from: MemberId, told: Lineage) {
+        self.lineage.send_if_modified(|own| {
+            let is_news = told.id().is_some() && told != *own;
+            // Only an entry of the leader shows that this log is a part of its history.
+            let is_taken = is_news
+                && self.leader().is_some_and(|leader| leader == from || own.id().is_none())
+                && self.published.at().term == self.raft.term();
+            if is_taken {
+                *own = told;
+            }
+            is_taken
+        });
     }
 
     /// A member's name; empty until the member has published it.

@@ -6,6 +6,7 @@
 //!   FORMAT       text: format version, cluster id, member id, incarnation, hash function, checksum
 //!   FORMAT.copy  the same, in case FORMAT is lost
 //!   CURRENT      text: which state-<n> is live
+//!   HISTORY      text: the id of the history, and its ancestors
 //!   FOUNDING, …  rarely there: the [`Markers`], which tell the next start what has happened
 //!   TIMES        the program's notes on when which revision was the newest
 //!   INCIDENTS    the program's notes on outages, repairs and restarts

@@ -1,9 +1,10 @@
 //! Tells a leader which history is its own.
 //!
-//! The cluster's id cannot tell: it follows from the flags, so a member that lost its disk, or a restored copy, has the
-//! same one. But each data directory has a random mark in the replicated state, and a restore makes new ones.
+//! A directory of backups has the id of its history. The id alone cannot tell, because a copy of the cluster has it too,
+//! and directories of 0.3.0 have other ids. So the members and the entries must fit.
 
 use kvd_core::ids::{ClusterId, Term};
+use kvd_core::lineage::{HistoryId, Lineage};
 use kvd_core::mutants::{Mutant, active};
 use kvd_core::tables::{Member, Members};
 use ring::digest;
@@ -21,10 +22,16 @@ pub(crate) fn roster(members: &Members) -> Roster {
     members.present.values().filter_map(mark).take(ROSTER_MAX).collect()
 }
 
-/// Whether the cluster has at least half of the members that last wrote this history. Members are replaced one at a
-/// time, but a member that goes on alone begins a new history.
-pub(crate) fn is_written_by(history: &History, own: &Roster) -> bool {
-    active(Mutant::HistoryByClusterId) || history.roster().is_some_and(|last| has_half(last, own))
+/// Whether the cluster has at least half of the members that last wrote this history, and has not left it by a recovery.
+/// Members are replaced one at a time.
+pub(crate) fn is_written_by(history: &History, lineage: &Lineage, own: &Roster) -> bool {
+    let recovery = lineage.log().and_then(|(_, recoveries)| recoveries.last());
+    let is_since = recovery.is_none_or(|recovery| {
+        recovery.id == Some(HistoryId(history.directory.history))
+            || history.points().first().is_some_and(|first| first.at.index > recovery.after.index)
+    });
+    active(Mutant::HistoryByClusterId)
+        || is_since && history.roster().is_some_and(|last| has_half(last, own))
 }
 
 pub(super) fn has_half(earlier: &Roster, later: &Roster) -> bool {
@@ -47,14 +54,15 @@ pub(crate) fn has_passed(recorded: StateId, own: StateId, term: Option<Term>) ->
 /// not list it yet.
 pub(crate) fn new_directory(
     cluster: ClusterId,
+    lineage: &Lineage,
     own: &Roster,
     taken: &[History],
 ) -> HistoryDirectory {
-    let mut directory = HistoryDirectory { cluster, history: hash(&format!("{cluster} {own:?}")) };
-    while taken.iter().any(|history| history.directory == directory) {
-        directory.history = directory.history.wrapping_add(0x9e37_79b9);
-    }
-    directory
+    let first = hash(&format!("{cluster} {own:?}"));
+    let others = std::iter::successors(Some(first), |id| Some(id.wrapping_add(0x9e37_79b9)));
+    let ids = lineage.id().map(|id| id.0).into_iter().chain(others);
+    let mut all = ids.map(|history| HistoryDirectory { cluster, history });
+    all.find(|it| taken.iter().all(|history| history.directory != *it)).expect("ids never end")
 }
 
 fn hash(text: &str) -> u32 {

@@ -32,6 +32,7 @@ use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
 use kvd_core::command::Entry;
 use kvd_core::ids::{ClusterId, Index};
+use kvd_core::lineage::Lineage;
 use kvd_core::view::View;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -53,8 +54,8 @@ pub trait Member {
     /// The id of its cluster.
     fn cluster(&self) -> ClusterId;
 
-    /// Whether it was started to go on without the other members, which may still write its old history.
-    fn went_on_alone(&self) -> bool;
+    /// Its history.
+    fn lineage(&self) -> Lineage;
 
     /// Whether it leads, and its state is not known to be wrong.
     fn leads(&self) -> bool;
@@ -158,7 +159,6 @@ pub async fn write(
         started: Instant::now(),
         timeline: RefCell::default(),
         health: RefCell::default(),
-        needs_new_history: Cell::new(member.went_on_alone()),
         is_stopping: Cell::new(false),
         changed: Notify::new(),
     };
@@ -195,8 +195,6 @@ struct Writer<'a, M, S> {
     timeline: RefCell<Timeline>,
     /// While this member leads: the health, and the instant from which it counts as behind.
     health: RefCell<Option<(Health, Instant)>>,
-    /// No existing history is this member's own until it has stored a roster.
-    needs_new_history: Cell<bool>,
     is_stopping: Cell<bool>,
     /// Wakes [`Writer::until`]; at least once for each [`CONFIRM_INTERVAL`].
     changed: Notify,

@@ -132,7 +132,12 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             return Ok(history);
         }
         let roster = owner::roster(self.member.view().members());
-        let directory = owner::new_directory(self.member.cluster(), &roster, &histories);
+        let directory = owner::new_directory(
+            self.member.cluster(),
+            &self.member.lineage(),
+            &roster,
+            &histories,
+        );
         if !histories.is_empty() {
             tracing::warn!(
                 %directory,
@@ -162,12 +167,12 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
 
     /// The history that this cluster wrote last.
     async fn own(&self, histories: &[History]) -> anyhow::Result<Option<History>> {
-        if self.needs_new_history.get() {
-            return Ok(None);
-        }
+        let lineage = self.member.lineage();
         let roster = owner::roster(self.member.view().members());
-        let mut candidates: Vec<_> =
-            histories.iter().filter(|history| owner::is_written_by(history, &roster)).collect();
+        let mut candidates: Vec<_> = histories
+            .iter()
+            .filter(|history| owner::is_written_by(history, &lineage, &roster))
+            .collect();
         candidates.sort_by_key(|history| history.last().map(|last| (last.at.term, last.at.index)));
         for history in candidates.into_iter().rev() {
             if self.has_passed(history).await? {
@@ -221,7 +226,6 @@ impl<M: Member, S: Store> Writer<'_, M, S> {
             let name = Name::Members(tenure.uptime(), roster.clone());
             self.repository.mark(&tenure.directory.path(&name)).await?;
             tenure.roster.replace(Some(roster));
-            self.needs_new_history.set(false);
         }
         Ok(())
     }

@@ -27,6 +27,13 @@ const ENTRIES_SKIPPED: u64 = 1_000_000_000;
 /// Number of terms skipped after the snapshot.
 const TERMS_SKIPPED: u64 = 1_000_000;
 
+/// The snapshot's last entry, without its leader, from the entry at which the new cluster begins.
+#[must_use]
+pub fn entry_before(first: LogId) -> LogId {
+    let term = Term(first.term.0.saturating_sub(TERMS_SKIPPED));
+    LogId { term, index: Index(first.index.0.saturating_sub(ENTRIES_SKIPPED)), ..first }
+}
+
 /// A snapshot that is being converted for a new cluster.
 #[derive(Debug, Default)]
 pub struct Founding {

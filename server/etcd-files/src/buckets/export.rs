@@ -10,12 +10,13 @@ use bytes::{Bytes, BytesMut};
 use kvd_core::checkpoint::{Meta, Table};
 use kvd_core::ids::ChangeId;
 use kvd_core::lease::table::LeaseTerms;
+use kvd_core::lineage::Lineage;
 use kvd_core::outcome::Fatal;
 use kvd_core::snapshot::{Capture, Export, Piece};
 use kvd_core::view::{Access, ReadError, View, record_key};
 
 use super::records::TOMBSTONE;
-use super::tables::entries;
+use super::tables::{HISTORY, entries};
 use super::{BUCKETS, DIGEST, KEY, LEASE, OWN, share};
 use crate::bbolt::{Layout, PageSize, Pass, WriteError};
 use crate::message::encode_lease;
@@ -39,6 +40,13 @@ impl Plan {
         Self { content: Content::new(Export::new(capture), Pass::plan(PageSize::DEFAULT)) }
     }
 
+    /// Has the file name the state's history, so that a restore knows its parent. Call it before the first step.
+    #[must_use]
+    pub fn with_lineage(mut self, lineage: &Lineage) -> Self {
+        self.content.lineage = lineage.id().map(|_| lineage.encode());
+        self
+    }
+
     /// Reads the next part of the state, which takes milliseconds. Returns whether there is more.
     pub fn step(&mut self, access: Access) -> Result<bool, ReadError> {
         self.content.step(access)
@@ -47,7 +55,8 @@ impl Plan {
     /// Call it after the last step.
     pub fn finish(mut self) -> Result<FileStream, ReadError> {
         let layout = self.content.pass.finish().map_err(broken)?;
-        let content = Content::new(self.content.state, Pass::write(&layout));
+        let Content { state, lineage, .. } = self.content;
+        let content = Content { lineage, ..Content::new(state, Pass::write(&layout)) };
         Ok(FileStream { content, layout, ready: BytesMut::new(), ended: false })
     }
 }
@@ -93,6 +102,7 @@ impl FileStream {
 #[derive(Debug)]
 struct Content {
     state: Export,
+    lineage: Option<String>,
     pass: Pass<'static>,
     /// Parts that are still to come.
     parts: VecDeque<Part>,
@@ -125,7 +135,7 @@ impl Content {
             }
         }
         parts.extend([Part::Begin(OWN), Part::Own(0)]);
-        Self { state, pass, parts, digest: 0 }
+        Self { state, lineage: None, pass, parts, digest: 0 }
     }
 
     /// Passes the next part, which is at most a few megabytes unless single values are larger. Returns whether there is
@@ -136,7 +146,10 @@ impl Content {
             Part::Begin(bucket) => self.pass.bucket(bucket.as_bytes()).map_err(broken)?,
             Part::Small(bucket) => {
                 self.pass.bucket(bucket.as_bytes()).map_err(broken)?;
-                for (key, value) in entries(bucket, &self.state.view) {
+                let mut entries = entries(bucket, &self.state.view);
+                let lineage = self.lineage.clone().filter(|_| bucket == "meta");
+                entries.extend(lineage.map(|text| (HISTORY.to_vec(), text.into())));
+                for (key, value) in entries {
                     self.put(bucket, &key, &value)?;
                 }
             }

@@ -5,12 +5,13 @@ use kvd_core::checkpoint::{Meta, Table};
 use kvd_core::codec::{DecodeError, counter};
 use kvd_core::command::ClusterVersion;
 use kvd_core::ids::{Index, LeaseId, LogId, Revision, Term};
+use kvd_core::lineage::Lineage;
 use kvd_core::snapshot::{Decoder, Piece, StateBuilder};
 use kvd_core::view::Record;
 
 use super::records::{self, decode_key};
 use super::tables::{
-    AUTH_ENABLED, AUTH_REVISION, COMPACTED, INDEX, TERM, VERSION, VOTERS, voters_text,
+    AUTH_ENABLED, AUTH_REVISION, COMPACTED, HISTORY, INDEX, TERM, VERSION, VOTERS, voters_text,
 };
 use super::{DIGEST, KEY, LEASE, OWN, share};
 use crate::message::{self, text};
@@ -33,6 +34,7 @@ pub struct Import {
     /// The text that names the voters.
     voters: Bytes,
     version: Option<ClusterVersion>,
+    lineage: Lineage,
     own: Own,
 }
 
@@ -63,6 +65,8 @@ pub struct Imported {
     pub version: Option<ClusterVersion>,
     /// The hash with which etcd's tools identify the database.
     pub hash: u32,
+    /// Its history, unless etcd has continued it.
+    pub lineage: Lineage,
 }
 
 impl Import {
@@ -108,6 +112,9 @@ impl Import {
                 self.state.add_role(text(key)?, role);
             }
             b"meta" if key == INDEX => self.index = Index(number(value)?),
+            b"meta" if key == HISTORY => {
+                self.lineage = Lineage::decode(&String::from_utf8_lossy(value))
+            }
             b"meta" if key == TERM => self.term = Term(number(value)?),
             b"meta" if key == VOTERS => self.voters = Bytes::copy_from_slice(value),
             b"meta" if COMPACTED.contains(&key) => {
@@ -139,6 +146,7 @@ impl Import {
                 keys,
                 version: None,
                 hash: self.crc,
+                lineage: self.lineage,
             });
         }
         // etcd counts its entries anew, and writes the voters in another way.
@@ -152,7 +160,15 @@ impl Import {
         let applied = LogId { term: self.term, index: self.index, ..LogId::default() };
         let revision = self.last.max(self.compacted.unwrap_or_default()).max(Revision::FIRST);
         let (meta, rows, keys) = self.state.finish(applied, revision, self.compacted)?;
-        Ok(Imported { meta, rows, blocks, keys, version: self.version, hash: self.crc })
+        Ok(Imported {
+            meta,
+            rows,
+            blocks,
+            keys,
+            version: self.version,
+            hash: self.crc,
+            lineage: Lineage::default(),
+        })
     }
 }
 

@@ -22,6 +22,7 @@ pub(super) const COMPACTED: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledComp
 pub(super) const INDEX: &[u8] = b"consistent_index";
 pub(super) const TERM: &[u8] = b"term";
 pub(super) const VOTERS: &[u8] = b"confState";
+pub(super) const HISTORY: &[u8] = b"x-kvd-history";
 pub(super) const VERSION: &[u8] = b"clusterVersion";
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";

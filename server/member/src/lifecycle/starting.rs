@@ -9,6 +9,7 @@ use kvd_core::codec::Format;
 use kvd_core::command::Membership;
 use kvd_core::excess::{check_name, check_urls};
 use kvd_core::ids::{Index, LogId, MemberId};
+use kvd_core::lineage::Cause;
 use kvd_core::state::{Options as StateOptions, State};
 use kvd_storage::datadir::{DataDirError, Marker};
 use kvd_storage::fs::is_full;
@@ -166,8 +167,7 @@ impl Starting {
 
     async fn execute(mut self, status: watch::Sender<String>) -> Result<Arc<Node>, StartError> {
         self.status = status;
-        let went_on_alone = self.facts.is_forced();
-        if self.facts.flags.force_new_cluster && !went_on_alone {
+        if self.facts.flags.force_new_cluster && !self.facts.is_forced() {
             tracing::warn!(
                 "--force-new-cluster is ignored: it acts once, and the previous start had it too; remove it, and to \
                  use it again, start once without it"
@@ -218,6 +218,10 @@ impl Starting {
                     dropped.extend(removed.iter().map(|member| (*member, last)));
                     self.mark(Marker::Dropped(dropped.clone())).await?;
                     self.peer_side.note_dropped(dropped);
+                    // Before the entry: a new history without entries is harmless, but two under one id are not.
+                    let lineage = self.facts.markers.lineage.clone().child(Cause::Recovery, last);
+                    let id = log_lane::draw_history(&self.world.random);
+                    self.mark(Marker::History(lineage.named(id))).await?;
                     let (skips, stores) =
                         (self.facts.flags.skips_revisions, Arc::clone(&self.world.stores));
                     if skips {
@@ -237,16 +241,11 @@ impl Starting {
                 }
             }
         };
-        self.run(electable_from, founds, went_on_alone).await
+        self.run(electable_from, founds).await
     }
 
     /// Hands the parts over to the node.
-    async fn run(
-        self,
-        electable_from: LogId,
-        founds: bool,
-        went_on_alone: bool,
-    ) -> Result<Arc<Node>, StartError> {
+    async fn run(self, electable_from: LogId, founds: bool) -> Result<Arc<Node>, StartError> {
         let purged = self.log().state().purged.unwrap_or_default();
         assert!(
             self.state.applied().index >= purged.index,
@@ -273,7 +272,7 @@ impl Starting {
             peer_side: &self.peer_side,
             electable_from,
             founds,
-            went_on_alone,
+            lineage: self.facts.markers.lineage.clone(),
         };
         Ok(Node::start(parts, self.state, installer).await?)
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kvd_core::checkpoint::{CheckpointStore as _, StoreError};
 use kvd_core::ids::{Index, LogId};
+use kvd_core::lineage::Lineage;
 use kvd_core::state::State;
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::log::RaftLog;
@@ -78,8 +79,8 @@ pub(crate) struct Parts<'a> {
     pub(crate) electable_from: LogId,
     /// Whether the member founds its cluster.
     pub(crate) founds: bool,
-    /// Whether `--force-new-cluster` acted at this start.
-    pub(crate) went_on_alone: bool,
+    /// The history that the data directory records.
+    pub(crate) lineage: Lineage,
 }
 
 /// The applier, and the parts that it shares with others.
@@ -159,10 +160,17 @@ impl<'a> Parts<'a> {
         }
 
         let (defragment, defragments) = mpsc::channel(RECLAIM_ASKED_MAX);
-        let requests = Requests::new(&handles, defragment, self.went_on_alone);
+        let requests = Requests::new(&handles, defragment);
         declarer.get_or_init(|| Arc::clone(&requests.writer));
         let aside = ReaderPool::aside(world.threads);
-        let upkeep = Upkeep { store_changes, defragments, aside, turns, founds: self.founds };
+        let upkeep = Upkeep {
+            store_changes,
+            defragments,
+            aside,
+            turns,
+            founds: self.founds,
+            lineage: self.lineage,
+        };
         tasks.start_upkeep(&handles, &requests, upkeep);
         let stopped = Shutdown::new();
         tokio::spawn(tasks.supervise(world.shutdown.clone(), stopped.clone(), world.fatal.clone()));
@@ -257,6 +265,7 @@ impl<'a> Parts<'a> {
         let cluster = Cluster {
             // The replay of the log may make a checkpoint, so the first purge can come before the backups begin.
             journaled: config.writes_backups.then(|| watch::Sender::new(Index(0))),
+            lineage: watch::Sender::new(self.lineage.clone()),
             raft,
             peers,
             published: published.clone(),

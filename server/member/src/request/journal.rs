@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use kvd_core::codec::decode_payload;
 use kvd_core::command::Entry;
 use kvd_core::ids::{Index, MemberId};
+use kvd_core::lineage::Lineage;
 use kvd_core::view::View;
 use kvd_proto::peer::{AppliedEntriesRequest, LogEntry};
 
@@ -25,23 +26,21 @@ pub struct Journal {
     cluster: Cluster,
     reader: Arc<Reader>,
     log: LogStore,
-    went_on_alone: bool,
 }
 
 impl Journal {
-    pub(super) fn new(handles: &Handles<'_>, reader: Arc<Reader>, went_on_alone: bool) -> Self {
+    pub(super) fn new(handles: &Handles<'_>, reader: Arc<Reader>) -> Self {
         let traces = handles.world.traces.clone();
         Self {
             cluster: handles.cluster.clone(),
             reader,
             log: LogStore::new(handles.log.clone(), handles.readers.clone(), traces),
-            went_on_alone,
         }
     }
 
-    /// Whether `--force-new-cluster` acted at this start.
-    pub fn went_on_alone(&self) -> bool {
-        self.went_on_alone
+    /// The history of the log.
+    pub fn lineage(&self) -> Lineage {
+        self.cluster.lineage.borrow().clone()
     }
 
     /// The state after the last applied entry.

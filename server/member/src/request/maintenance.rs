@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use kvd_core::checkpoint::Meta;
 use kvd_core::ids::Revision;
+use kvd_core::lineage::Lineage;
 use kvd_core::outcome::Lost;
 use kvd_core::snapshot::Capture;
 use kvd_etcd_files::Plan;
 use kvd_net::shutdown::Shutdown;
 use kvd_storage::space::{Level, SpaceWatch};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::backup::{Backup, Part, Sending};
@@ -77,6 +78,7 @@ pub struct Maintenance {
     quota: Quota,
     volume: Arc<SpaceWatch>,
     shutdown: Shutdown,
+    lineage: watch::Receiver<Lineage>,
     defragments: mpsc::Sender<Defragment>,
 }
 
@@ -98,6 +100,7 @@ impl Maintenance {
             quota: Quota::new(handles),
             volume: Arc::clone(&handles.world.volume),
             shutdown: handles.world.shutdown.clone(),
+            lineage: handles.cluster.lineage.subscribe(),
             defragments,
         }
     }
@@ -117,6 +120,7 @@ impl Maintenance {
         let (sending, parts) = self.sending(taking_time, Some(self.backups.clone()));
         let (reader, applier) = (Arc::clone(&self.reader), self.applier.clone());
         let (shutdown, timing) = (self.shutdown.clone(), self.peers.timing());
+        let lineage = self.lineage.borrow().clone();
         tokio::spawn(async move {
             let turn = tokio::select! {
                 biased;
@@ -127,7 +131,8 @@ impl Maintenance {
             match capture(&reader, &applier, timing).await {
                 Ok(capture) => {
                     let capture = if skips_lost { capture.without_lost() } else { capture };
-                    sending.run(Plan::new(capture.without_dictionaries()), Some(turn)).await;
+                    let plan = Plan::new(capture.without_dictionaries()).with_lineage(&lineage);
+                    sending.run(plan, Some(turn)).await;
                 }
                 Err(reason) => sending.fail(reason).await,
             }
@@ -141,7 +146,7 @@ impl Maintenance {
         let Meta { applied: at, revision, .. } = *capture.meta();
         let hash = capture.view().file_hash();
         let (sending, parts) = self.sending(|bytes| taking_time(bytes).max(OWN_LIMIT), None);
-        tokio::spawn(sending.run(Plan::new(capture), None));
+        tokio::spawn(sending.run(Plan::new(capture).with_lineage(&self.lineage.borrow()), None));
         Ok(Backup { at, revision, hash, parts })
     }
 

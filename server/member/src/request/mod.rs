@@ -57,11 +57,7 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    pub(crate) fn new(
-        handles: &Handles<'_>,
-        defragments: mpsc::Sender<Defragment>,
-        went_on_alone: bool,
-    ) -> Self {
+    pub(crate) fn new(handles: &Handles<'_>, defragments: mpsc::Sender<Defragment>) -> Self {
         let reader = Arc::new(Reader::new(handles));
         let fence = handles.availability.fence().clone();
         let (fatal, damage) = (handles.world.fatal.clone(), handles.applier.damage().clone());
@@ -75,7 +71,7 @@ impl Requests {
             leases: LeaseRequests::new(handles),
             members: MemberRequests::new(handles),
             maintenance: Maintenance::new(handles, Arc::clone(&reader), state, defragments),
-            journal: Journal::new(handles, Arc::clone(&reader), went_on_alone),
+            journal: Journal::new(handles, Arc::clone(&reader)),
             reader,
         }
     }

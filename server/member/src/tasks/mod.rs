@@ -6,6 +6,7 @@ mod compactor;
 mod comparison;
 mod dictionaries;
 mod duties;
+mod lineage;
 mod news;
 mod outgrown;
 mod probes;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kvd_core::checkpoint::Meta;
+use kvd_core::lineage::Lineage;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
@@ -62,6 +64,8 @@ pub(crate) struct Upkeep {
     pub(crate) turns: Turns,
     /// Whether the member founds its cluster.
     pub(crate) founds: bool,
+    /// The history that the data directory records.
+    pub(crate) lineage: Lineage,
 }
 
 impl Tasks {
@@ -125,6 +129,7 @@ impl Tasks {
         self.upkeep("removal", Removal::new(handles).run());
         self.upkeep("readiness", Readiness::new(handles, requests).run());
         self.upkeep("old state", aside::run(handles));
+        self.upkeep("history", lineage::run(handles, inputs.lineage.clone()));
         self.upkeep("duties", Duties::new(handles, writer()).run());
         self.upkeep("state comparison", Comparison::new(handles, writer()).run());
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::lineage::HistoryId;
 use kvd_storage::fs::Disk;
 use kvd_storage::log::{self, Activity, Flusher, IDLE, LogError, Options, RaftLog, Step};
 use parking_lot::Mutex;
@@ -21,6 +22,11 @@ pub(crate) type SyncDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
 /// The next random number.
 pub(crate) fn draw(random: &Random) -> u64 {
     (random.lock())()
+}
+
+/// The id of a new history.
+pub(crate) fn draw_history(random: &Random) -> HistoryId {
+    HistoryId((draw(random) >> 32) as u32)
 }
 
 /// Opens the log in a folder of the disk, with segments of this length for now. Its flusher is not started yet.

@@ -20,7 +20,8 @@ use anyhow::{Context as _, ensure};
 use kvd_backup::{begin_log, pieces_of, write_first_state};
 use kvd_config::Config;
 use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId, Term};
-use kvd_core::snapshot::founding::Founding;
+use kvd_core::lineage::{Cause, Lineage};
+use kvd_core::snapshot::founding::{Founding, entry_before};
 use kvd_core::tables::Member;
 use kvd_etcd_files::{EtcdMember, Position, Seat, SnapshotFile};
 use kvd_storage::datadir::{
@@ -163,6 +164,8 @@ impl Directory {
         let Position { term, index } = joined.decision.first;
         let first = LogId { term: Term(term), node: MemberId(0), index: Index(index) };
         begin_log(new.disk(), new.wal(), first, random_number()?)?;
+        let lineage = Lineage::default().child(Cause::Takeover, entry_before(first));
+        new.markers().write(&Marker::History(lineage))?;
         let note = Adoption::Joined(serde_json::to_string(joined)?);
         Ok(new.markers().write(&Marker::Adoption(note))?)
     }

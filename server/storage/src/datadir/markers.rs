@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kvd_core::codec::{with_crc, without_crc};
 use kvd_core::ids::{Index, LogId, MemberId, Term};
+use kvd_core::lineage::Lineage;
 
 use super::error::io_error;
 use super::files::{read_text, remove_file, replace_text};
@@ -26,6 +27,7 @@ const DROPPED: &str = "DROPPED";
 const FORCE_REFUSED: &str = "FORCE_REFUSED";
 const FORCED: &str = "FORCED";
 const FOUNDING: &str = "FOUNDING";
+const HISTORY: &str = "HISTORY";
 const LOG_INSIDE: &str = "LOG_INSIDE";
 const REPAIR: &str = "REPAIR";
 
@@ -69,6 +71,8 @@ pub struct Markers {
     pub repair: Option<Repair>,
     /// ADOPTION: the member began with etcd's data.
     pub adoption: Option<Adoption>,
+    /// HISTORY: the identity of the history. Damage makes it unknown, and the member then learns it from the others.
+    pub lineage: Lineage,
     /// The files of an etcd that were not taken over yet.
     pub etcd: Option<EtcdFiles>,
     /// `restoring/`: a restore has not finished.
@@ -100,6 +104,8 @@ pub enum Marker {
     Repair(Option<Repair>),
     /// See [`Markers::adoption`].
     Adoption(Adoption),
+    /// See [`Markers::lineage`].
+    History(Lineage),
 }
 
 /// The record of this member's states that differed from the majority's.
@@ -186,6 +192,11 @@ impl MarkerFiles {
             log_inside: has(LOG_INSIDE),
             repair: self.parse(&names, REPAIR, parse_repair)?,
             adoption: self.parse(&names, ADOPTION, parse_adoption)?,
+            lineage: self
+                .parse(&names, HISTORY, |it| Some(Lineage::decode(it)))
+                .ok()
+                .flatten()
+                .unwrap_or_default(),
             etcd: self.etcd_files()?,
             restoring: self.disk.list(Path::new(BESIDE)).is_ok(),
         })
@@ -209,6 +220,7 @@ impl MarkerFiles {
             Marker::Repair(None) => self.set(REPAIR, false),
             Marker::Repair(Some(repair)) => self.replace(REPAIR, repair_text(*repair)),
             Marker::Adoption(adoption) => self.replace(ADOPTION, adoption_text(adoption)),
+            Marker::History(lineage) => self.replace(HISTORY, lineage.encode()),
         }
     }
 
@@ -221,6 +233,7 @@ impl MarkerFiles {
             (DROPPED, Some(Marker::Dropped(found.dropped))),
             (DIVERGED, Some(Marker::Diverged(found.divergence))),
             (ADOPTION, found.adoption.map(Marker::Adoption)),
+            (HISTORY, Some(Marker::History(found.lineage))),
         ] {
             if names.iter().any(|it| it == name) && text(name) != text(&copy_of(name)) {
                 marker.map_or(Ok(()), |marker| self.write(&marker))?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvd_core::checkpoint::StoreError;
+use kvd_core::lineage::Lineage;
 use kvd_core::state::{Options, State};
 use rustix::fs::{FlockOperation, flock};
 
@@ -22,6 +23,8 @@ use crate::split_store::{FOLDER, SHARDS, SplitStore};
 pub struct Stopped {
     /// Its owner, if a file still names it.
     pub identity: Option<Identity>,
+    /// Its history.
+    pub lineage: Lineage,
     /// The states that may be right, the newest first.
     pub states: Vec<PathBuf>,
     /// The folder of its log, if it has one.
@@ -43,8 +46,9 @@ impl Stopped {
         let owner = |path: PathBuf| Some(parse_format(&fs::read_to_string(path).ok()?).ok()?.0);
         let formats = [root.join(FORMAT), root.join(FORMAT_COPY), wal.join("FORMAT")];
 
-        let markers = MarkerFiles::new(Arc::new(RealDisk::new(root)), root).read();
-        let is_diverged = markers.is_ok_and(|markers| markers.divergence.is_diverged());
+        let markers =
+            MarkerFiles::new(Arc::new(RealDisk::new(root)), root).read().unwrap_or_default();
+        let is_diverged = markers.divergence.is_diverged();
         let mut states = names_in(&root.join(MEMBER)).unwrap_or_default();
         states.retain(|name| {
             let is_rejected = || !sled_store::is_unopened(&root.join(MEMBER).join(name));
@@ -55,6 +59,7 @@ impl Stopped {
         let older_logs = in_wal.iter().filter(|name| name.starts_with(ASIDE));
         Ok(Self {
             identity: formats.into_iter().find_map(owner),
+            lineage: markers.lineage,
             states: states.iter().map(|name| root.join(MEMBER).join(name)).collect(),
             older_logs: older_logs.map(|name| wal.join(name)).collect(),
             log: has_segments(&in_wal).then_some(wal),

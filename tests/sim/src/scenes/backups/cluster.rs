@@ -15,6 +15,7 @@ use kvd_core::checkpoint::mem::MemStore;
 use kvd_core::codec::encode_proposal;
 use kvd_core::command::{Command, Entry, Membership, Proposal, Publish};
 use kvd_core::ids::{ClusterId, Incarnation, Index, LogId, MemberId, Term};
+use kvd_core::lineage::Lineage;
 use kvd_core::state::{Options, State};
 use kvd_core::view::{Access as Reading, View};
 use kvd_etcd_files::Plan;
@@ -187,8 +188,8 @@ impl Member for Node {
         ClusterId(7)
     }
 
-    fn went_on_alone(&self) -> bool {
-        false
+    fn lineage(&self) -> Lineage {
+        Lineage::default()
     }
 
     fn leads(&self) -> bool {
