@@ -24,7 +24,7 @@ fn refused(arguments: &[String], texts: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_forgotten_state_flag_is_named() -> anyhow::Result<()> {
+fn a_forgotten_state_flag_is_named_until_the_member_is_added() -> anyhow::Result<()> {
     let (mut cluster, caller) = cluster(1)?;
     let place = cluster.place()?;
     // The member was not added yet, so even the right command fails, with the reason.
@@ -35,8 +35,7 @@ fn a_forgotten_state_flag_is_named() -> anyhow::Result<()> {
         "{}",
         cluster.members()[at].tail()
     );
-    let right = cluster.members()[at].arguments().to_vec();
-    let mut wrong = right.clone();
+    let mut wrong = cluster.members()[at].arguments().to_vec();
     set(&mut wrong, "initial-cluster-state", "new");
     refused(
         &wrong,
@@ -45,7 +44,7 @@ fn a_forgotten_state_flag_is_named() -> anyhow::Result<()> {
 
     let new = MemberAddRequest { peer_ur_ls: vec![place.peer_url()], is_learner: false };
     caller.run(|client| async move { client.member_add(new).await })?;
-    refused(&wrong, &["was added to cluster", "--initial-cluster-state=existing"])?;
+    *cluster.member(at).arguments_mut() = wrong;
     cluster.member(at).restart()?;
     let there = cluster.endpoints()[at].clone();
     ensure!(Caller::new(&[there])?.get("k")?.is_some(), "it has not joined");

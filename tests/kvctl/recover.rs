@@ -117,7 +117,9 @@ fn no_revision_repeats_and_the_cluster_grows_again_with_its_old_flags() -> Resul
         wait::ok("it is added", || run(own, &format!("member add m{at} --peer-urls={peer_url}")))?;
         let member = cluster.member(at);
         fs::remove_dir_all(member.data_dir())?;
-        member.arguments_mut().push("--initial-cluster-state=existing".to_owned());
+        if at == 2 {
+            member.arguments_mut().push("--initial-cluster-state=existing".to_owned());
+        }
         member.restart()?;
     }
     assert_eq!(run(&urls[2..], "get kept")?, "kept\nwrite\n");

@@ -155,11 +155,6 @@ pub enum Misfit {
     /// The flags contradict each other.
     #[error(transparent)]
     Flags(ConfigError),
-    /// The flags would found a cluster, but this one has added the member.
-    #[error(
-        "this member was added to cluster {0}, which runs already: start it with --initial-cluster-state=existing"
-    )]
-    Added(ClusterId),
     /// The flags would found a cluster of members that have one, with the same token.
     #[error(
         "the members that --initial-cluster names belong to cluster {running} already, but the flags describe a new \

@@ -78,6 +78,9 @@ pub async fn identify(
             Plan::Identify(step) => step,
             Plan::Refuse(refusal) => return Err(refusal.into()),
             Plan::Open { own, ids, discards_state } => {
+                // A lost founder returns with its old flags, but under a new id.
+                facts.flags.joins |= !initial.founder.members.contains_key(&own.member)
+                    && (own.cluster == flags.described || ids.members.contains_key(&own.member));
                 // A repair begins a new log.
                 let is_lost = data_dir.resume_log_in(wal)? && facts.markers.repair.is_none();
                 facts.unopened = is_lost.then_some(Loss::Missing);
@@ -137,8 +140,7 @@ pub async fn identify(
 async fn derive(initial: &InitialCluster) -> Result<Ids, Misfit> {
     (initial.verify)().map_err(Misfit::Flags)?;
     let InitialCluster { dialer, named, own_urls, founder, .. } = initial;
-    join::ensure_not_founded(dialer, named, own_urls, founder).await?;
-    Ok(founder.clone())
+    join::found_or_return(dialer, named, own_urls, founder).await
 }
 
 async fn request(initial: &InitialCluster) -> Result<Ids, Misfit> {

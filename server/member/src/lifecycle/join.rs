@@ -30,39 +30,42 @@ pub async fn members_now(
     Some(members.map(|member| (MemberId(member.member_id), member.peer_urls)).collect())
 }
 
-/// Refuses to found a cluster of members that belong to one already, unless the flags have a new token. `named` are the
-/// members in the flags, and `founder` has the ids that follow from the flags.
-pub(super) async fn ensure_not_founded(
+/// The ids of a member whose flags would found a cluster: those in `founder`, unless an operator has added
+/// this member to a running one. `named` are the members in the flags. If they belong to another cluster, the flags need a
+/// new token.
+pub(super) async fn found_or_return(
     dialer: &Dialer,
     named: &BTreeMap<String, Vec<String>>,
     own_urls: &[String],
     founder: &Ids,
-) -> Result<(), Misfit> {
+) -> Result<Ids, Misfit> {
     let others = named.values().filter(|urls| !is_same(urls, own_urls));
     let replies = join_all(others.map(|urls| ask(dialer, urls))).await.into_iter().flatten();
-    let running =
-        replies.filter(|reply| reply.cluster_id != founder.cluster_id.0 && reply.applied > 0);
-    let newest = running.max_by_key(|reply| reply.applied);
-    newest.map_or(Ok(()), |newest| may_found_beside(&newest, own_urls, founder))
+    let mut running = Vec::from_iter(replies.filter(|reply| reply.applied > 0));
+    running.sort_by_key(|reply| reply.applied);
+    // After a move or a restore, the flags no longer give the id of the cluster.
+    if let Some(newest) = running.last().filter(|reply| awaits(reply, own_urls, founder)) {
+        return find(newest.clone(), named, own_urls, |url| dialer.place(url));
+    }
+    let other = running.iter().rfind(|reply| reply.cluster_id != founder.cluster_id.0);
+    other.map_or(Ok(()), |other| may_found_beside(other, founder)).map(|()| founder.clone())
+}
+
+/// Whether an operator has added a member with these URLs, which has not started yet.
+fn awaits(cluster: &MembersReply, own_urls: &[String], founder: &Ids) -> bool {
+    let ids = Vec::from_iter(cluster.members.iter().map(|one| MemberId(one.member_id)));
+    let has_only_founders = member_id::cluster(&ids).0 == cluster.cluster_id;
+    let mut added = cluster.members.iter().filter(|one| one.member_id != founder.member_id.0);
+    !has_only_founders && added.any(|one| !one.started && is_same(&one.peer_urls, own_urls))
 }
 
 /// Whether a founder may wait beside the members of another cluster, as it must if a cluster is rebuilt host by host.
 ///
 /// A founder's id follows from its URLs and the token. So if that cluster has an id that follows from the flags, the
 /// token is not new, and the operator meant to join.
-fn may_found_beside(
-    other: &MembersReply,
-    own_urls: &[String],
-    founder: &Ids,
-) -> Result<(), Misfit> {
-    let running = ClusterId(other.cluster_id);
-    let ids: Vec<MemberId> = other.members.iter().map(|one| MemberId(one.member_id)).collect();
-    let has_only_founders = member_id::cluster(&ids) == running;
-    let is_awaited =
-        other.members.iter().any(|one| !one.started && is_same(&one.peer_urls, own_urls));
-    if is_awaited && !has_only_founders {
-        Err(Misfit::Added(running))
-    } else if ids.iter().any(|id| founder.members.contains_key(id)) {
+fn may_found_beside(other: &MembersReply, founder: &Ids) -> Result<(), Misfit> {
+    if other.members.iter().any(|one| founder.members.contains_key(&MemberId(one.member_id))) {
+        let running = ClusterId(other.cluster_id);
         Err(Misfit::Founded { running, described: founder.cluster_id })
     } else {
         Ok(())
@@ -170,8 +173,8 @@ mod tests {
             ("ab", "A B", "abc", "new", "Ok"),
             ("ab", "A B", "abc", "old", "Err(Founded"),
             ("abc", "A B c", "ac", "old", "Err(Founded"),
-            ("ab", "A B c+", "abc", "old", "Err(Added"),
-            ("ab", "A B c+", "abc", "forgotten", "Err(Added"),
+            ("ab", "A B c+", "abc", "old", "joins"),
+            ("ab", "A B c+", "abc", "forgotten", "joins"),
         ] {
             let info = |word: &str| {
                 let name = word[..1].to_lowercase();
@@ -188,7 +191,10 @@ mod tests {
             let own = member_id::founding_member(&url("c"), token);
             let ids =
                 Ids { cluster_id: member_id::cluster(members.keys()), member_id: own, members };
-            let found = format!("{:?}", may_found_beside(&other, &url("c"), &ids));
+            let found = match awaits(&other, &url("c"), &ids) {
+                true => "joins".to_owned(),
+                false => format!("{:?}", may_found_beside(&other, &ids)),
+            };
             assert!(found.starts_with(expected), "{running}, {flags}, {token}: {found}");
         }
     }

@@ -91,7 +91,8 @@ pub(super) enum Identify {
     Keep(Identity),
     /// Keep the owner's ids, and ask the cluster for the members to start with.
     KeepAndAskMembers(Identity),
-    /// Derive the ids from the flags, unless the named members belong to another cluster with the same token.
+    /// Derive the ids from the flags, unless the named members have added this one, or belong to another cluster with the
+    /// same token.
     Derive,
     /// Ask the cluster that has added this member for the ids.
     Request,
