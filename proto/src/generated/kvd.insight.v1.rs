@@ -118,7 +118,7 @@ pub mod incident {
         }
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberSurvey {
     #[prost(message, optional, tag = "1")]
     pub member: ::core::option::Option<super::super::super::etcdserverpb::Member>,
@@ -130,6 +130,8 @@ pub struct MemberSurvey {
     >,
     #[prost(string, tag = "4")]
     pub metrics: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub facts: ::core::option::Option<super::super::members::v1::FactsReply>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Leadership {

@@ -601,6 +601,8 @@ pub struct SurveyReply {
     pub leaders: ::prost::alloc::vec::Vec<SeenLeader>,
     #[prost(message, optional, tag = "4")]
     pub incidents: ::core::option::Option<Incidents>,
+    #[prost(message, optional, tag = "5")]
+    pub facts: ::core::option::Option<super::super::members::v1::FactsReply>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Incidents {

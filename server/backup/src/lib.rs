@@ -25,6 +25,7 @@ mod writer;
 
 pub use kvd_storage::datadir::{RECOVERY_REQUEST_LIFE, Revisions, recovery_request};
 
+pub use self::plan::owner::roster;
 pub use self::plan::{Moment, Span, StateId};
 pub use self::recovery::{Recovered, Request, Verified};
 pub use self::repository::Repository;

@@ -206,6 +206,8 @@ pub(super) const METHODS: &[Method] = &[
     method(MEMBERS, "Steps", UNARY, Right::User, &[OnLearners]),
     method(MEMBERS, "RevisionAt", UNARY, Right::User, &[OnLearners]),
     method(MEMBERS, "Damage", UNARY, Right::Root, &[OnLearners, OnSick]),
+    // A login needs a quorum.
+    method(MEMBERS, "Facts", UNARY, Right::Nothing, &[OnLearners, Reports, Unbilled]),
     method(QUOTAS, "QuotaSet", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaRemove", UNARY, Right::Root, &[]),
     method(QUOTAS, "QuotaList", UNARY, Right::Root, &[Lists, Unbilled]),
@@ -239,6 +241,6 @@ mod tests {
         );
         assert_eq!(method_of("/a.B/C"), Err(Unknown::Service("a.B")));
         assert_eq!(method_of("/"), Err(Unknown::Service("")));
-        assert_eq!(METHODS.len(), 68);
+        assert_eq!(METHODS.len(), 69);
     }
 }

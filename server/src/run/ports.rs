@@ -185,7 +185,11 @@ impl Routers {
             Arc::clone(node),
             Arc::clone(metrics),
             credentials,
-            Records { times, incidents: Arc::clone(incidents) },
+            Records {
+                times,
+                incidents: Arc::clone(incidents),
+                host: Arc::new(service::Host::of(config)),
+            },
             shutdown.clone(),
             seed,
             |grpc| {

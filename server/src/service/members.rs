@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::response::Response;
-use kvd_core::ids::{MemberId, Revision};
+use kvd_core::ids::{Index, MemberId, Revision};
 use kvd_core::outcome::Lost;
 use kvd_member::node::Node;
 use kvd_proto::etcdserverpb::MemberAddRequest;
@@ -13,6 +13,7 @@ use kvd_proto::members as pb;
 use tonic::Status;
 
 use super::cluster::ClusterService;
+use super::facts::Host;
 use crate::grpc::one_request::OneRequest;
 use crate::grpc::status;
 use crate::times::Times;
@@ -22,12 +23,13 @@ pub(crate) struct MembersService {
     node: Arc<Node>,
     cluster: ClusterService,
     times: Arc<Times>,
+    host: Arc<Host>,
 }
 
 impl MembersService {
     /// Serves Members from this node.
-    pub(crate) fn new(node: Arc<Node>, times: Arc<Times>) -> Self {
-        Self { cluster: ClusterService::new(Arc::clone(&node)), node, times }
+    pub(crate) fn new(node: Arc<Node>, times: Arc<Times>, host: Arc<Host>) -> Self {
+        Self { cluster: ClusterService::new(Arc::clone(&node)), node, times, host }
     }
 
     /// Answers a call of one of its methods.
@@ -58,6 +60,14 @@ impl MembersService {
                 let named = |it: Lost| pb::KeyRevision { key: it.key, revision: it.revision.0 };
                 let [damaged, lost] = found.map(|all| all.into_iter().map(named).collect());
                 request.respond(pb::DamageReply { damaged, lost })
+            }
+            "Facts" => {
+                let pb::FactsRequest { entries_from } = request.decode()?;
+                let mut facts = self.host.facts(&self.node);
+                if let Some(from) = entries_from {
+                    facts.entries = self.node.facts().entries(Index(from)).await;
+                }
+                request.respond(facts)
             }
             _ => Err(request.unknown()),
         }

@@ -11,6 +11,7 @@ mod cluster;
 mod downgrade;
 mod election;
 pub(crate) mod entrance;
+mod facts;
 pub(crate) mod figures;
 mod health;
 mod insight;
@@ -45,6 +46,7 @@ use tonic::Status;
 use self::auth::AuthService;
 use self::cluster::ClusterService;
 use self::election::ElectionService;
+pub use self::facts::Host;
 use self::health::HealthService;
 use self::insight::InsightService;
 use self::kv::KvService;
@@ -73,6 +75,8 @@ pub struct Records {
     pub times: Arc<Times>,
     /// Outages, repairs and restarts.
     pub incidents: Arc<Incidents>,
+    /// Its installation.
+    pub host: Arc<Host>,
 }
 
 /// The services of the client port. Requests that are not gRPC go to the router that `plain` returns;
@@ -81,7 +85,7 @@ pub fn services(
     node: Arc<Node>,
     metrics: Arc<Metrics>,
     credentials: Arc<Credentials>,
-    Records { times, incidents }: Records,
+    Records { times, incidents, host }: Records,
     shutdown: Shutdown,
     seed: u64,
     plain: impl FnOnce(Router) -> Router,
@@ -90,7 +94,13 @@ pub fn services(
     let shared = || Arc::clone(&node);
     let recipes = Recipes::new(shared(), seed ^ RECIPES, shutdown.clone());
     let api = Arc::new(Api {
-        insight: InsightService::new(shared(), Arc::clone(&metrics), Arc::clone(&times), incidents),
+        insight: InsightService::new(
+            shared(),
+            Arc::clone(&metrics),
+            Arc::clone(&times),
+            incidents,
+            Arc::clone(&host),
+        ),
         interceptor: Interceptor::new(shared(), metrics, Arc::clone(&credentials)),
         kv: KvService::new(shared()),
         watch: WatchService::new(shared(), Arc::clone(&credentials), shutdown.clone()),
@@ -100,7 +110,7 @@ pub fn services(
         auth: AuthService::new(shared(), Arc::clone(&credentials)),
         lock: LockService::new(recipes.clone()),
         election: ElectionService::new(recipes),
-        members: MembersService::new(shared(), times),
+        members: MembersService::new(shared(), times, host),
         quotas: QuotasService::new(shared()),
         health: HealthService::new(shared(), shutdown),
         credentials,

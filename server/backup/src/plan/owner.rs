@@ -15,7 +15,8 @@ use super::{History, HistoryDirectory, Roster, StateId};
 const ROSTER_MAX: usize = 16;
 
 /// The members that have started. Their addresses count, so that a copy of a data directory is a stranger elsewhere.
-pub(crate) fn roster(members: &Members) -> Roster {
+#[must_use]
+pub fn roster(members: &Members) -> Roster {
     let mark = |member: &Member| {
         Some(hash(&format!("{} {}", member.incarnation?, member.client_urls.join(" "))))
     };

@@ -264,6 +264,7 @@ mod tests {
             error: error.to_owned(),
             status: Some(status),
             metrics,
+            facts: None,
         }
     }
 

@@ -30,8 +30,8 @@ use crate::health::{Condition, Sickness};
 use crate::inquiry::Inquiries;
 use crate::raft::{HandoverError, Installer};
 use crate::request::{
-    Door, Journal, LargeAnswers, LeaseRequests, Maintenance, MemberRequests, Reader, Requests,
-    Writer,
+    Door, Facts, Journal, LargeAnswers, LeaseRequests, Maintenance, MemberRequests, Reader,
+    Requests, Writer,
 };
 use kvd_net::shutdown::Shutdown;
 
@@ -102,6 +102,11 @@ impl Node {
     /// The log, for scheduled backups.
     pub fn journal(&self) -> &Journal {
         &self.requests.journal
+    }
+
+    /// The facts for a recovery.
+    pub fn facts(&self) -> &Facts {
+        &self.requests.facts
     }
 
     /// Limits from this member's flags.

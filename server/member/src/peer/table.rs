@@ -127,6 +127,11 @@ impl Peers {
         self.table().get(&member)?.minor
     }
 
+    /// Whether this member called itself in vain, at its listed peer URL, in the roll call of its start.
+    pub(crate) fn has_missed_itself(&self) -> bool {
+        self.table().get(&self.inner.own.member_id).is_some_and(|own| own.minor.is_none())
+    }
+
     /// Whether all these members run this release. A member without a state has nothing that the previous release could
     /// take back, so it need not wait for those that do not respond.
     pub(crate) fn are_upgraded<'a>(

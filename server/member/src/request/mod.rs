@@ -14,6 +14,7 @@ mod backup;
 mod backup_queue;
 mod compression;
 mod door;
+mod facts;
 mod journal;
 mod large_answers;
 mod leases;
@@ -31,6 +32,7 @@ use tokio::sync::mpsc;
 pub use self::backup::{Backup, BackupPart};
 pub(crate) use self::compression::Compression;
 pub use self::door::{Door, Needs};
+pub use self::facts::Facts;
 pub use self::journal::Journal;
 pub use self::large_answers::{LargeAnswers, Part};
 pub use self::leases::LeaseRequests;
@@ -54,6 +56,7 @@ pub(crate) struct Requests {
     pub(crate) members: MemberRequests,
     pub(crate) maintenance: Maintenance,
     pub(crate) journal: Journal,
+    pub(crate) facts: Facts,
 }
 
 impl Requests {
@@ -72,6 +75,7 @@ impl Requests {
             members: MemberRequests::new(handles),
             maintenance: Maintenance::new(handles, Arc::clone(&reader), state, defragments),
             journal: Journal::new(handles, Arc::clone(&reader)),
+            facts: Facts::new(handles),
             reader,
         }
     }

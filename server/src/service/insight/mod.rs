@@ -29,6 +29,7 @@ use self::load::Part;
 use self::own::Own;
 use super::convert::cluster::members;
 use super::entrance::Entrance;
+use super::facts::Host;
 use crate::grpc::one_request::OneRequest;
 use crate::incidents::{self, Incidents};
 use crate::times::Times;
@@ -63,8 +64,9 @@ impl InsightService {
         metrics: Arc<Metrics>,
         times: Arc<Times>,
         incidents: Arc<Incidents>,
+        host: Arc<Host>,
     ) -> Self {
-        let own = Arc::new(Own::new(Arc::clone(&node), metrics, incidents));
+        let own = Arc::new(Own::new(Arc::clone(&node), metrics, incidents, host));
         node.inquiries().answer_with(Arc::<Own>::downgrade(&own));
         Self {
             browser: Browser::new(Arc::clone(&node), times),
@@ -160,8 +162,13 @@ impl InsightService {
             };
             let error = reply.as_ref().err().cloned().unwrap_or_default();
             let (member, reply) = (Some(member), reply.unwrap_or_default());
-            let survey =
-                pb::MemberSurvey { member, error, status: reply.status, metrics: reply.metrics };
+            let survey = pb::MemberSurvey {
+                member,
+                error,
+                status: reply.status,
+                metrics: reply.metrics,
+                facts: reply.facts,
+            };
             let (arrived_ms, incidents) = (wall_clock_ms(), reply.incidents.unwrap_or_default());
             (survey, (arrived_ms, reply.leaders), (arrived_ms, incidents))
         });

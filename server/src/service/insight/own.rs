@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use super::load::{HEAT_OF_HOUR, HEAT_OF_PRESENT};
 use crate::incidents::Incidents;
 use crate::service::convert::maintenance::status_response;
+use crate::service::facts::Host;
 use crate::service::figures;
 
 /// A member sends this many times the rows of a heat map, because a prefix may be hot only in the sum of all members.
@@ -63,6 +64,7 @@ pub(super) struct Own {
     node: Arc<Node>,
     metrics: Arc<Metrics>,
     incidents: Arc<Incidents>,
+    host: Arc<Host>,
     /// The runtime of the client port.
     runtime: Handle,
     /// One answer of each kind is built at a time, so that callers cannot take more threads.
@@ -71,10 +73,15 @@ pub(super) struct Own {
 }
 
 impl Own {
-    pub(super) fn new(node: Arc<Node>, metrics: Arc<Metrics>, incidents: Arc<Incidents>) -> Self {
+    pub(super) fn new(
+        node: Arc<Node>,
+        metrics: Arc<Metrics>,
+        incidents: Arc<Incidents>,
+        host: Arc<Host>,
+    ) -> Self {
         let turn = || Arc::new(Semaphore::new(1));
         let runtime = Handle::current();
-        Self { node, metrics, incidents, runtime, accounts_turn: turn(), survey_turn: turn() }
+        Self { node, metrics, incidents, host, runtime, accounts_turn: turn(), survey_turn: turn() }
     }
 
     /// Runs work that takes milliseconds. It keeps its turn even if its caller leaves.
@@ -107,7 +114,7 @@ impl Respondent for Own {
             let measured = Arc::clone(&node);
             let status = self.runtime.spawn(async move { measured.measured_status().await });
             let status = status.await.map_err(stopping)?;
-            let incidents = self.incidents.message();
+            let (incidents, facts) = (self.incidents.message(), Some(self.host.facts(&node)));
             let survey = move || {
                 let text = figures::text(&node, &metrics, &status).unwrap_or_default();
                 let is_surveyed = |line: &&str| SURVEYED.iter().any(|name| line.starts_with(name));
@@ -116,6 +123,7 @@ impl Respondent for Own {
                     metrics: text.split_inclusive('\n').filter(is_surveyed).collect(),
                     leaders: node.inquiries().leaders(),
                     incidents,
+                    facts,
                 }
             };
             self.aside(&self.survey_turn, survey).await
