@@ -1,12 +1,12 @@
 //! `cluster recover`: after the loss of the quorum, compares what is left, and lets the best survivor continue alone.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use humantime::format_rfc3339_seconds;
-use kvd_backup::{RECOVERY_REQUEST_LIFE, Revisions, recovery_request};
+use kvd_backup::Rescue;
 use kvd_core::ids::{Index, MemberId};
 use kvd_inspect::doctor::{answering, best_survivor, lost_quorum, refusal};
 use kvd_inspect::metrics::{label, value};
@@ -83,14 +83,14 @@ impl Recover {
             return Ok(Outcome::failed(text.into(), Failure::error(advice)));
         }
         let revisions = match (best.can_skip, self.keep_revision) {
-            (true, true) => Revisions::Continue,
+            (true, true) => 0,
             (false, false) => {
                 let advice = "nothing was changed: 0.3.0 cannot raise the revision, so clients that watch could miss \
                               writes. Upgrade that member; or add --keep-revision, and restart those clients afterwards";
                 return Ok(Outcome::failed(text.into(), Failure::error(advice)));
             }
             // 0.3.0 knows only this request.
-            _ => Revisions::Skip,
+            _ => kvd_core::limits::REVISIONS_SKIPPED.into(),
         };
         let Some(data_dir) = &self.data_dir else {
             return Ok(Outcome::printed(text + &self.steps(global, &best)));
@@ -248,11 +248,13 @@ impl Recover {
 }
 
 /// Leaves the request in the data directory for its life, and returns whether the member has taken it.
-async fn request(data_dir: &Path, best: &Best, revisions: Revisions) -> Result<bool, Failure> {
-    let file = recovery_request(data_dir, MemberId(best.id), Index(best.last_index), revisions);
+async fn request(data_dir: &Path, best: &Best, skipped: u64) -> Result<bool, Failure> {
+    let request =
+        Rescue::GoAlone { member: MemberId(best.id), last: Index(best.last_index), skipped };
+    let file = request.file(data_dir);
     let failed = |error| Failure::error(format!("{}: {error}", file.display()));
-    File::create(&file).map_err(failed)?;
-    let deadline = Instant::now() + RECOVERY_REQUEST_LIFE;
+    fs::write(&file, request.text()).map_err(failed)?;
+    let deadline = Instant::now() + Rescue::LIFE;
     while file.exists() && Instant::now() < deadline {
         sleep(POLL).await;
     }
@@ -278,7 +280,7 @@ async fn until_alone(global: &Global, best: &Best) -> Result<(), Failure> {
                     return Ok(());
                 }
                 // It leads for a moment before it has applied the removal of the others.
-                if led_since.get_or_insert_with(Instant::now).elapsed() > RECOVERY_REQUEST_LIFE {
+                if led_since.get_or_insert_with(Instant::now).elapsed() > Rescue::LIFE {
                     return Err(Failure::error(
                         "the quorum has returned; `kvctl member list` shows its members",
                     ));

@@ -17,7 +17,7 @@ pub struct Ballot {
     #[prost(bool, tag = "3")]
     pub committed: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloRequest {
     #[prost(uint32, tag = "1")]
     pub protocol_major: u32,
@@ -25,6 +25,8 @@ pub struct HelloRequest {
     pub protocol_minor: u32,
     #[prost(string, repeated, tag = "3")]
     pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "4")]
+    pub moved: ::prost::alloc::vec::Vec<MemberInfo>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HelloReply {

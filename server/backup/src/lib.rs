@@ -23,7 +23,7 @@ mod seal;
 mod store;
 mod writer;
 
-pub use kvd_storage::datadir::{RECOVERY_REQUEST_LIFE, Revisions, recovery_request};
+pub use kvd_storage::datadir::Rescue;
 
 pub use self::plan::owner::roster;
 pub use self::plan::{Moment, Span, StateId};

@@ -87,8 +87,8 @@ pub struct Config {
     pub adopts_etcd_data: bool,
     /// Continue as the only member, with the existing data, after a majority was lost for good.
     pub force_new_cluster: bool,
-    /// Raise the revision with that, and compact all history. Only `kvctl cluster recover` asks for it.
-    pub skips_revisions: bool,
+    /// Raise the revision by so much with that, and compact all history. Only `kvctl cluster recover` asks for it.
+    pub revisions_skipped: u64,
     /// Where the member runs, if configured.
     pub topology: Option<Topology>,
     /// Networks that clients may connect from, besides this host; empty for any.

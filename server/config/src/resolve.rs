@@ -80,7 +80,7 @@ pub(crate) fn config(
         initial_cluster_token: given.text("initial-cluster-token").to_owned(),
         initial_cluster_state: cluster_state(given)?,
         force_new_cluster: given.bool("force-new-cluster"),
-        skips_revisions: false,
+        revisions_skipped: 0,
         listen_metrics_urls: listen_urls(given, "listen-metrics-urls")?,
         client_tls: TlsConfig::default(),
         peer_tls: TlsConfig::default(),

@@ -135,7 +135,7 @@ pub enum Command {
     /// Copies a part of another cluster's history.
     Import(Import),
     /// Raises the revision by so much, and compacts all history, so that every client has to read again.
-    SkipRevisions(u32),
+    SkipRevisions(u64),
 }
 
 /// Writes one key.

@@ -25,7 +25,6 @@ use kvd_member::threads::give_way;
 use kvd_net::encryption::Encryption;
 use kvd_net::listen::{self, ConnectionLimits, Endpoint, Guard};
 use kvd_net::shutdown::Shutdown;
-use kvd_storage::datadir::Revisions;
 use kvd_storage::datadir::call_off_start;
 use kvd_storage::datadir::has_suspect_state;
 use kvd_telemetry::logs::mute_consensus;
@@ -62,8 +61,8 @@ pub enum Ending {
     /// The member's state differs from the majority's, or its log or a value is damaged. After a restart it fetches
     /// another state.
     Rebuild,
-    /// An operator has asked the member to restart once with `--force-new-cluster`.
-    Recover(Revisions),
+    /// An operator has asked the member to restart once with `--force-new-cluster`, and to skip so many revisions.
+    Recover(u64),
 }
 
 /// Runs one member until it ends. Errors fit on one line.
@@ -120,8 +119,8 @@ pub fn run(config: Config, told_to_stop: Shutdown) -> anyhow::Result<Ending> {
             () = node.fence().rebuild_asked() => {}
             () = node.removed() => removed = true,
             () = Arc::clone(&incidents).observe(Arc::clone(&node)) => {}
-            revisions = recovery::requested(&node, &config.data_dir) => {
-                restart = Ending::Recover(revisions);
+            skipped = recovery::requested(&node, &config.data_dir) => {
+                restart = Ending::Recover(skipped);
             }
             reason = fatal.raised() => return ending_for(&reason, &config, &told_to_stop),
         }
@@ -363,6 +362,16 @@ async fn member(
         // The other members call before the state is served.
         let mut known = vec![(member_id, config.initial_advertise_peer_urls.clone())];
         known.extend(founders.clone().into_iter().chain(in_state));
+        // If all members have moved, only the flags name the hosts in their new certificates.
+        let is_named = |urls| config.initial_cluster.values().any(|it| it == urls);
+        if is_named(&known[0].1)
+            && known.iter().any(|(id, urls)| *id == member_id && !is_named(urls))
+        {
+            known.extend(kvd_core::member_id::founders(
+                &config.initial_cluster,
+                &config.initial_cluster_token,
+            ));
+        }
         let starting = lifecycle::open(identified, member_config(&config, founders), world, live)?;
         let side = Arc::clone(&starting.peer_side);
         let router = crate::peer::router(Arc::clone(&side));

@@ -5,7 +5,6 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use kvd_config::Config;
-use kvd_storage::datadir::Revisions;
 
 use super::Ending;
 
@@ -36,8 +35,10 @@ const RECOVERING: &str = "_KVD_RECOVERING";
 
 /// Has this start act like one with `--force-new-cluster`, if it follows [`Ending::Recover`]. Returns whether it does.
 pub fn resume_recovery(config: &mut Config) -> bool {
-    let Some(revisions) = std::env::var_os(RECOVERING) else { return false };
-    (config.force_new_cluster, config.skips_revisions) = (true, revisions == "skip");
+    let Some(skipped) = std::env::var(RECOVERING).ok().and_then(|it| it.parse().ok()) else {
+        return false;
+    };
+    (config.force_new_cluster, config.revisions_skipped) = (true, skipped);
     true
 }
 
@@ -56,8 +57,7 @@ pub fn start_again(ending: Ending) -> io::Error {
                 again.arg0(name);
             }
             match ending {
-                Ending::Recover(Revisions::Skip) => again.env(RECOVERING, "skip"),
-                Ending::Recover(Revisions::Continue) => again.env(RECOVERING, "continue"),
+                Ending::Recover(skipped) => again.env(RECOVERING, skipped.to_string()),
                 _ => again.env_remove(RECOVERING),
             };
             again.args(words).exec()

@@ -33,8 +33,8 @@
 //!   state-<n>/SUSPECT      single records could not repair the state, so the next start verifies all values
 //!   state-<n>/SUPERSEDED   the disk has no room for a newer state beside this one, which the next start deletes
 //!   wal/broken-<index>/    the segments of the last log that was repaired
-//!   RECOVER-<id>-<index>   `kvctl cluster recover` asks that member to restart once with --force-new-cluster, and to
-//!                          skip revisions unless the name ends with -continue
+//!   RECOVER-<id>-<index>   `kvctl cluster recover` asks that member to restart once with --force-new-cluster
+//!   MOVE-<cluster>         it tells the member the new peer URLs of all
 //! member.etcd/             etcd's files after a takeover
 //! adopting/                the new member, until it replaces etcd's files
 //! restoring/               a snapshot is being restored; no member starts here until that is complete
@@ -47,6 +47,7 @@ mod error;
 mod files;
 mod log_folder;
 mod markers;
+mod requests;
 mod snap;
 mod stopped;
 mod texts;
@@ -68,9 +69,9 @@ use self::files::{read_text, remove_file, replace_text};
 pub use self::log_folder::FoundLog;
 use self::log_folder::LogFolder;
 pub use self::markers::{
-    ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers,
-    RECOVERY_REQUEST_LIFE, Repair, Revisions, recovery_request, take_recovery_request,
+    ADOPTING, Adoption, Divergence, ETCD_BACKUP, EtcdFiles, Marker, MarkerFiles, Markers, Repair,
 };
+pub use self::requests::Rescue;
 pub use self::stopped::{Stopped, open_copy};
 use self::texts::{Flaw, current_text, format_text, parse_current, parse_format};
 use crate::fs::{Disk, is_full};

@@ -277,7 +277,7 @@ fn write_command(out: &mut Writer, command: &Command) {
         }
         Command::SkipRevisions(count) => {
             out.u8(20);
-            out.u64((*count).into());
+            out.u64(*count);
         }
     }
 }
@@ -319,7 +319,7 @@ fn read_command(input: &mut Reader) -> Result<Command, DecodeError> {
         17 => Command::Dictionary(read_dictionary_change(input)?),
         18 => Command::DeclareLost(input.list(|it| Ok((it.change()?, it.bytes()?)))?),
         19 => Command::Import(read_import(input)?),
-        20 => Command::SkipRevisions(input.u32()?),
+        20 => Command::SkipRevisions(super::counter("skipped revisions", input.u64()?)?),
         found => return Err(DecodeError::Tag { what: "command", found }),
     })
 }

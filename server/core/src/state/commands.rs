@@ -86,7 +86,7 @@ impl State {
             }
             Command::Compact(compact) => self.compact(*compact),
             Command::SkipRevisions(count) => {
-                self.revision.0 += i64::from(*count);
+                self.revision.0 += count.cast_signed();
                 self.compact(Compact { revision: self.revision.0 })
             }
             Command::LeaseGrant(grant) => self.lease_grant(index, *grant),

@@ -69,13 +69,13 @@ pub(super) async fn append(
     own: MemberId,
     peer_urls: Vec<String>,
     removed: &[MemberId],
-    skips_revisions: bool,
+    revisions_skipped: u64,
 ) -> Result<(), StartError> {
     let (vote, entry) =
-        raft::alone(log, own, peer_urls, skips_revisions).map_err(StartError::Entry)?;
+        raft::alone(log, own, peer_urls, revisions_skipped).map_err(StartError::Entry)?;
     let removed = Vec::from_iter(removed.iter().map(MemberId::to_string)).join(",");
     tracing::warn!(entry = %entry.log_id, removed, "--force-new-cluster: this member continues as the only member");
-    if !skips_revisions && !removed.is_empty() {
+    if revisions_skipped == 0 && !removed.is_empty() {
         tracing::warn!(
             "if this member was behind, revisions repeat with other writes: restart all clients that watch, such as \
              kube-apiserver"

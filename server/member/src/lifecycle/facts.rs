@@ -22,8 +22,8 @@ pub struct Flags {
     pub joins: bool,
     /// `--force-new-cluster`: the member goes on as the only one.
     pub force_new_cluster: bool,
-    /// See [`Config::skips_revisions`].
-    pub skips_revisions: bool,
+    /// See [`Config::revisions_skipped`].
+    pub revisions_skipped: u64,
     /// `--adopt-etcd-data`: the member takes over the data of an etcd.
     pub adopts_etcd_data: bool,
     /// The cluster that the members in `--initial-cluster` would found.
@@ -38,7 +38,7 @@ impl Flags {
         Self {
             joins: config.initial_cluster_state == ClusterState::Existing,
             force_new_cluster: config.force_new_cluster,
-            skips_revisions: config.skips_revisions,
+            revisions_skipped: config.revisions_skipped,
             adopts_etcd_data: config.adopts_etcd_data,
             described: member_id::cluster(founders.keys()),
         }

@@ -49,7 +49,8 @@ pub(super) async fn call(
         tracing::warn!(
             member = %own.member_id, urls,
             "this member does not respond at its peer URL. If no other line reports a refused certificate: if it \
-             moved, run `kvctl member update`; if this data directory is another member's, start it with that member's flags"
+             moved, run `kvctl member update`, or `kvctl cluster recover` if all members moved; \
+             if this data directory is another member's, start it with that member's flags"
         );
     }
     // A member that was restored separately from the same snapshot knows this one by another directory, and has another

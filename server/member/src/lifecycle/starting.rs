@@ -222,12 +222,12 @@ impl Starting {
                     let lineage = self.facts.markers.lineage.clone().child(Cause::Recovery, last);
                     let id = log_lane::draw_history(&self.world.random);
                     self.mark(Marker::History(lineage.named(id))).await?;
-                    let (skips, stores) =
-                        (self.facts.flags.skips_revisions, Arc::clone(&self.world.stores));
-                    if skips {
+                    let (skipped, stores) =
+                        (self.facts.flags.revisions_skipped, Arc::clone(&self.world.stores));
+                    if skipped > 0 {
                         self.blocking(move || stores.require(Format::Sixth)).await??;
                     }
-                    alone::append(self.log(), &self.peer_side, own, peer_urls, &removed, skips)
+                    alone::append(self.log(), &self.peer_side, own, peer_urls, &removed, skipped)
                         .await?;
                     // The markers follow the entry, and precede serving. If the process is killed in between, no member
                     // can have joined, so the flag does no harm if it acts again.

@@ -3,9 +3,12 @@
 //! An operator may change a member's peer URL before the member is restarted, or restart it elsewhere before the
 //! cluster is told. Either way it must stay reachable, above all if it leads.
 
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
 use kvd_core::ids::MemberId;
 use kvd_core::mutants::{Mutant, active};
-use kvd_proto::peer::HelloRequest;
+use kvd_proto::peer::{HelloRequest, MemberInfo};
 
 use super::pool::{Peers, ask_stranger};
 
@@ -65,10 +68,31 @@ impl Peers {
         });
     }
 
+    /// Tells each of these members the addresses of all, for the case that none knows where to greet another. Returns
+    /// those that have answered at their address.
+    pub(crate) async fn announce(
+        &self,
+        members: &BTreeMap<MemberId, Vec<String>>,
+    ) -> Vec<MemberId> {
+        let info = |(id, urls): (&MemberId, &Vec<String>)| MemberInfo {
+            member_id: id.0,
+            peer_urls: urls.clone(),
+            started: true,
+        };
+        let told = members.iter().map(async |(id, urls)| {
+            self.tell(*id, urls, members.iter().map(info).collect()).await.then_some(*id)
+        });
+        join_all(told).await.into_iter().flatten().collect()
+    }
+
     /// Whether this very member answers there. The question does not give this member's own address: otherwise the
     /// other member would ask back, without end.
     async fn answers(&self, member: MemberId, urls: &[String]) -> bool {
-        let question = HelloRequest { peer_urls: Vec::new(), ..self.greeting() };
+        self.tell(member, urls, Vec::new()).await
+    }
+
+    async fn tell(&self, member: MemberId, urls: &[String], moved: Vec<MemberInfo>) -> bool {
+        let question = HelloRequest { peer_urls: Vec::new(), moved, ..self.greeting() };
         let question = self.request(member, question);
         let hello = |mut there: super::pool::Client| async move { there.hello(question).await };
         ask_stranger(&self.inner.dialer, urls, hello).await.is_ok()

@@ -274,7 +274,7 @@ impl Peers {
     pub(super) fn greeting(&self) -> HelloRequest {
         let (protocol_major, protocol_minor) = PROTOCOL;
         let peer_urls = self.inner.own_urls.clone();
-        HelloRequest { protocol_major, protocol_minor, peer_urls }
+        HelloRequest { protocol_major, protocol_minor, peer_urls, moved: Vec::new() }
     }
 
     /// A request signed with this member's identity.

@@ -228,6 +228,12 @@ impl PeerSide {
         if let Some(running) = running {
             running.cluster.peers.heard_version(caller.member_id, request.protocol_minor);
             running.cluster.peers.heard_at(caller.member_id, request.peer_urls);
+            let mut members = running.cluster.raft.peer_urls();
+            for peer::MemberInfo { member_id, peer_urls, .. } in request.moved {
+                if members.remove(&MemberId(member_id)).is_some() {
+                    running.cluster.peers.heard_at(MemberId(member_id), peer_urls);
+                }
+            }
         }
         let acknowledged =
             running.and_then(|own| own.cluster.raft.acknowledged_by(caller.member_id));

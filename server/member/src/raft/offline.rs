@@ -3,7 +3,6 @@
 use kvd_core::codec::{Format, encode_proposal};
 use kvd_core::command::{Command, Membership, Proposal};
 use kvd_core::ids::{Index, LogId, MemberId, Term};
-use kvd_core::limits::REVISIONS_SKIPPED;
 use kvd_proto::peer::Ballot;
 use kvd_storage::log::{LogEntry, LogError, RaftLog, StoredVote, StoredVoteError, Vote};
 
@@ -115,7 +114,7 @@ pub(crate) fn alone(
     log: &RaftLog,
     own: MemberId,
     peer_urls: Vec<String>,
-    skips_revisions: bool,
+    revisions_skipped: u64,
 ) -> Result<(Vote, LogEntry), UnreadableLog> {
     let state = log.state();
     let before = state.vote.as_ref().map(types::from_stored).transpose()?;
@@ -124,8 +123,8 @@ pub(crate) fn alone(
     let term = voted.max(last.term.0) + 1;
     let membership = Membership { voters: vec![[own].into()], nodes: [(own, peer_urls)].into() };
     let membership = types::raft_membership(&membership)?;
-    let skip = Proposal::internal(Command::SkipRevisions(REVISIONS_SKIPPED));
-    let proposal = skips_revisions.then(|| encode_proposal(&skip));
+    let skip = Proposal::internal(Command::SkipRevisions(revisions_skipped));
+    let proposal = (revisions_skipped > 0).then(|| encode_proposal(&skip));
     let payload =
         payload::encode(&Payload { membership: Some(membership), proposal, ..Payload::default() });
     let log_id = LogId { term: Term(term), node: own, index: last.index.next() };

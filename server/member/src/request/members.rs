@@ -1,5 +1,6 @@
 //! Operators' requests about members: changes of the membership, the members' progress, and moving the leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +56,29 @@ impl MemberRequests {
         Ok(members)
     }
 
+    /// Has all members reach these at their new peer URLs, and stores those once there is a leader. A URL counts only if
+    /// that very member responds at it. Returns once all are stored.
+    pub async fn relocate(&self, moved: &BTreeMap<MemberId, Vec<String>>) {
+        loop {
+            let listed = self.cluster.raft.peer_urls();
+            let new_urls = |(id, urls): (&MemberId, &Vec<String>)| {
+                (*id, moved.get(id).unwrap_or(urls).clone())
+            };
+            let mut wanted = BTreeMap::from_iter(listed.iter().map(new_urls));
+            if wanted == listed && self.cluster.leader().is_some() {
+                return;
+            }
+            let responding = self.cluster.peers.announce(&wanted).await;
+            wanted.retain(|id, _| responding.contains(id));
+            if let Some(change) = next_move(&listed, &wanted)
+                && let Err(error) = self.changes.change(change).await
+            {
+                tracing::debug!(%error, "a new peer URL is not stored yet");
+            }
+            sleep(self.cluster.peers.timing().heartbeat).await;
+        }
+    }
+
     /// How much of the log each member has, as the leader sees it.
     pub async fn progress(&self, caller: &Caller) -> Result<ProgressReply, RequestError> {
         self.availability.check(caller)?;
@@ -103,4 +127,21 @@ impl MemberRequests {
             .await;
         Ok(moved.is_ok_and(|leader| leader == target))
     }
+}
+
+/// The next change that brings the listed peer URLs closer to the wanted ones.
+fn next_move(
+    listed: &BTreeMap<MemberId, Vec<String>>,
+    wanted: &BTreeMap<MemberId, Vec<String>>,
+) -> Option<MemberChange> {
+    let (&member, urls) = wanted.iter().find(|(id, urls)| listed.get(id) != Some(urls))?;
+    let holder =
+        listed.iter().find(|(id, own)| **id != member && own.iter().any(|it| urls.contains(it)));
+    Some(match holder {
+        // No two members may share a URL. The others keep reaching the holder, because it never responds at this one.
+        Some((&member, _)) => {
+            MemberChange::Update { member, peer_urls: vec![format!("unix://moved-{member}:0")] }
+        }
+        None => MemberChange::Update { member, peer_urls: urls.clone() },
+    })
 }

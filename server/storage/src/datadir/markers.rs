@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvd_core::codec::{with_crc, without_crc};
 use kvd_core::ids::{Index, LogId, MemberId, Term};
@@ -25,7 +24,7 @@ const ADOPTION: &str = "ADOPTION";
 const DIVERGED: &str = "DIVERGED";
 const DROPPED: &str = "DROPPED";
 const FORCE_REFUSED: &str = "FORCE_REFUSED";
-const FORCED: &str = "FORCED";
+pub(super) const FORCED: &str = "FORCED";
 const FOUNDING: &str = "FOUNDING";
 const HISTORY: &str = "HISTORY";
 const LOG_INSIDE: &str = "LOG_INSIDE";
@@ -305,52 +304,6 @@ impl MarkerFiles {
     }
 }
 
-/// An older request does not count: its operator has gone, and the others may have had a quorum since.
-pub const RECOVERY_REQUEST_LIFE: Duration = Duration::from_secs(10);
-
-/// The file by which an operator asks a running member to go on alone. Its name has the member and the last entry of its
-/// log, so it acts on no other member, and in no later outage.
-#[must_use]
-pub fn recovery_request(
-    root: &Path,
-    member: MemberId,
-    last: Index,
-    revisions: Revisions,
-) -> PathBuf {
-    let end = if revisions == Revisions::Continue { "-continue" } else { "" };
-    root.join(path(&format!("RECOVER-{member}-{last}{end}")))
-}
-
-/// The revisions after a recovery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Revisions {
-    /// They begin far above all that lost members may have given out.
-    Skip,
-    /// They follow the survivor's.
-    Continue,
-}
-
-/// Takes such a request, if there is one, so that `--force-new-cluster` acts at the next start even if it did at this one.
-pub fn take_recovery_request(
-    root: &Path,
-    member: MemberId,
-    last: Index,
-) -> io::Result<Option<Revisions>> {
-    let remove = |file: PathBuf| match std::fs::remove_file(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        removed => removed.map(|()| true),
-    };
-    for revisions in [Revisions::Skip, Revisions::Continue] {
-        let request = recovery_request(root, member, last, revisions);
-        let age =
-            request.metadata().and_then(|it| it.modified()).ok().and_then(|it| it.elapsed().ok());
-        if age.is_some() && remove(request)? && age < Some(RECOVERY_REQUEST_LIFE) {
-            return remove(root.join(path(FORCED))).map(|_| Some(revisions));
-        }
-    }
-    Ok(None)
-}
-
 pub(super) fn path(name: &str) -> PathBuf {
     Path::new(MEMBER).join(name)
 }
@@ -477,19 +430,6 @@ mod tests {
                 assert!(error.contains(&format!("{name} is unreadable")), "{text:?}: {error}");
             }
         }
-    }
-
-    #[test]
-    fn a_request_to_recover_acts_once_and_only_while_it_is_new() {
-        let (root, member, last) = (tempfile::tempdir().unwrap(), MemberId(7), Index(9));
-        std::fs::create_dir(root.path().join(MEMBER)).unwrap();
-        let request = recovery_request(root.path(), member, last, Revisions::Skip);
-        let ask = || std::fs::File::create(&request).unwrap();
-        let take = |last| take_recovery_request(root.path(), member, last).unwrap().is_some();
-        let made = ask().metadata().unwrap().modified().unwrap();
-        assert_eq!([take(last.next()), take(last), take(last)], [false, true, false]);
-        ask().set_modified(made - RECOVERY_REQUEST_LIFE).unwrap();
-        assert!(!take(last) && !request.exists());
     }
 
     #[test]

@@ -207,7 +207,7 @@ fn pick_flags_and_markers(case: &mut Case) -> Facts {
     let flags = Flags {
         joins: case.is(StateExisting, StateNew),
         force_new_cluster: matches!(force, Forced | ForceRepeated),
-        skips_revisions: false,
+        revisions_skipped: 0,
         adopts_etcd_data: false,
         described: if case.is(OwnFlags, OtherFlags) { OWN.cluster } else { ClusterId(2) },
     };

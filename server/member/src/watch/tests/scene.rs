@@ -94,7 +94,7 @@ impl Model {
             Command::Put(put) => vec![TxnOp::Put(put.clone())],
             Command::DeleteRange(delete) => vec![TxnOp::DeleteRange(delete.clone())],
             Command::SkipRevisions(count) => {
-                *revision += i64::from(*count);
+                *revision += count.cast_signed();
                 self.mark = *revision;
                 return;
             }
