@@ -90,7 +90,7 @@ impl<'a> Reader<'a> {
         let text = self.metrics(&route.client, &route.endpoint).await;
         let figures = text.map(|text| Figures::parse(&text));
         let id = status.header.unwrap_or_default().member_id;
-        let answer = Answer { status, figures, at: self.begun.elapsed() };
+        let answer = Answer { status, figures, facts: None, at: self.begun.elapsed() };
         (Seen { id, ..Seen::new(member, Ok(answer)) }, Some(route))
     }
 

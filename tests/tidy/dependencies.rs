@@ -61,7 +61,7 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("server/cluster", &[]),
-    ("server/inspect", &["kvd-proto"]),
+    ("server/inspect", &["kvd-core", "kvd-proto"]),
     ("server/console", &["kvd-inspect", "kvd-proto"]),
     (
         "server/tools",
@@ -97,7 +97,7 @@ const KVDS_CRATES: &[(&str, &[&str])] = &[
             "kvd-tls",
         ],
     ),
-    ("server/backup", &["kvd-config", "kvd-core", "kvd-etcd-files", "kvd-storage"]),
+    ("server/backup", &["kvd-config", "kvd-core", "kvd-etcd-files", "kvd-inspect", "kvd-storage"]),
     ("client", &["kvd-proto", "kvd-tls"]),
     ("client/tls", &[]),
     (

@@ -10,4 +10,5 @@ pub mod moment;
 pub mod quota;
 pub mod shell;
 pub mod survey;
+pub mod survivor;
 pub mod text;

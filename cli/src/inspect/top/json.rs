@@ -72,9 +72,9 @@ pub(super) mod tests {
     /// The leader, a member without metrics, and one that does not answer; its name is not known yet.
     fn reading(at: Duration, metrics: &str) -> Reading {
         let figures = Some(Figures::parse(metrics));
-        let leader = Answer { status: status(0x2a, 100, &[]), figures, at };
+        let leader = Answer { status: status(0x2a, 100, &[]), figures, facts: None, at };
         let alarm = ["memberID:43 alarm:NOSPACE ", "etcdserver: too slow"];
-        let follower = Answer { status: status(0x2b, 93, &alarm), figures: None, at };
+        let follower = Answer { status: status(0x2b, 93, &alarm), figures: None, facts: None, at };
         vec![
             seen(0x2a, "m0", "127.0.0.1:1", Ok(leader)),
             seen(0x2b, "m\x1b1", "127.0.0.1:2", Ok(follower)),

@@ -270,6 +270,7 @@ mod tests {
             version: "3.6.0".to_owned(),
             release: None,
             last_entry: None,
+            facts: None,
             revision: 1,
             raft_index: 9,
             behind: Some(0),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kvd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 use kvd_proto::insight::MemberSurvey;
+use kvd_proto::members::FactsReply;
 
 use super::figures::Figures;
 use crate::address;
@@ -36,13 +37,15 @@ pub struct Answer {
     pub status: StatusResponse,
     /// `None` if the member does not serve metrics to clients.
     pub figures: Option<Figures>,
+    /// Its log and its history. Releases before 0.4.0 have none, and kvctl asks only if a member lacks a leader.
+    pub facts: Option<FactsReply>,
     /// When it arrived, on a steady clock with any origin. Only rates need it.
     pub at: Duration,
 }
 
 impl Answer {
-    /// The answer of a member without a leader, from its metrics alone. It cannot check a password, so with users on, it
-    /// gives no status.
+    /// The answer of a member without a leader and without facts, from its metrics. It cannot check a password, so with
+    /// users on, it gives no status.
     #[must_use]
     pub fn without_leader(metrics: &str, at: Duration) -> Option<Self> {
         value(metrics, "etcd_server_has_leader").filter(|has_leader| *has_leader == 0.0)?;
@@ -58,7 +61,7 @@ impl Answer {
             is_learner: whole("etcd_server_is_learner") == 1,
             ..StatusResponse::default()
         };
-        Some(Self { status, figures: Some(Figures::parse(metrics)), at })
+        Some(Self { status, figures: Some(Figures::parse(metrics)), facts: None, at })
     }
 }
 
@@ -84,6 +87,7 @@ impl Seen {
             Some(status) => Ok(Answer {
                 status: status.clone(),
                 figures: (!survey.metrics.is_empty()).then(|| Figures::parse(&survey.metrics)),
+                facts: survey.facts.clone(),
                 at: Duration::ZERO,
             }),
         };

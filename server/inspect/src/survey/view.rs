@@ -2,6 +2,7 @@
 
 use kvd_proto::etcdserverpb::StatusResponse;
 use kvd_proto::insight::SurveyReply;
+use kvd_proto::members::FactsReply;
 
 use super::figures::{Backups, Damage, Figures, Leadership, Rates};
 use super::reading::{Answer, Reading, Seen};
@@ -64,6 +65,8 @@ pub struct State {
     pub version: String,
     /// The term and the index of the last entry in its log. Releases before 0.3.0 do not say it.
     pub last_entry: Option<(u64, u64)>,
+    /// See [`Answer::facts`].
+    pub facts: Option<FactsReply>,
     /// The revision that it has applied.
     pub revision: i64,
     /// The release of kvd. Releases before 0.3.0 do not say it.
@@ -176,7 +179,7 @@ impl State {
         leader: Option<u64>,
         last: Option<u64>,
     ) -> Self {
-        let Answer { status, figures, at } = answer;
+        let Answer { status, figures, facts, at } = answer;
         let rates = figures.as_ref().zip(earlier).and_then(|(figures, earlier)| {
             let seconds = at.saturating_sub(earlier.at).as_secs_f64();
             Some(figures.since(earlier.figures.as_ref()?, seconds))
@@ -193,6 +196,7 @@ impl State {
             },
             version: status.version.clone(),
             last_entry: figures.as_ref().and_then(|it| it.last_entry),
+            facts: facts.clone(),
             revision: revision(status),
             release: figures.as_ref().and_then(|it| it.release.clone()),
             raft_index: status.raft_index,
