@@ -157,7 +157,7 @@ fn a_backup_with_later_writes_is_not_given_up_unseen() -> Result<()> {
     let mut cluster =
         Cluster::start_in_memory(&crate::server()?, 3, &[format!("--backup-to={location}")])?;
     let urls = cluster.endpoints();
-    cluster.member(2).kill()?;
+    cluster.member(2).terminate()?;
     wait::ok("a write", || run(&urls[..2], "put late write"))?;
     let restored = folder.path().join("restored");
     let restore = format!("snapshot restore {location} --at=2 --data-dir={}", restored.display());

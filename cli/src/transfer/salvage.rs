@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kvd_backup::{Holding, Missing};
+use kvd_inspect::survivor::{Choice, Survivor, choose};
 
-use super::snapshot::PartFile;
+use super::snapshot::{PartFile, backups};
 use crate::command::{DryRun, Needs, Run};
 use crate::failure::Failure;
 use crate::global::Global;
@@ -35,6 +36,9 @@ pub(crate) struct Salvage {
     /// results may then differ
     #[arg(long)]
     skip_entries: bool,
+    /// Also list the writes that only the scheduled backups in this location have
+    #[arg(long, value_name = "URL")]
+    backups: Option<PathBuf>,
 }
 
 impl Run for Salvage {
@@ -53,7 +57,10 @@ impl Run for Salvage {
             .map_err(failed)?;
 
         let holdings = Vec::from_iter(salvage.holdings().cloned());
-        let missing = Vec::from_iter(salvage.missing().iter().map(ToString::to_string));
+        let mut missing = Vec::from_iter(salvage.missing().iter().map(ToString::to_string));
+        if let Some(location) = &self.backups {
+            missing.extend(only_in_backups(location, salvage.result()).await?);
+        }
         let absent = salvage.absent().into_iter();
         let mut stderr = Vec::from_iter(absent.map(|id| {
             format!("Warning: the directory of member {id} is not given; it may have later writes")
@@ -77,6 +84,23 @@ impl Run for Salvage {
         };
         Ok(Outcome { stdout, stderr, code: u8::from(!is_whole) })
     }
+}
+
+async fn only_in_backups(location: &Path, result: Survivor) -> Result<Vec<String>, Failure> {
+    let lacking = |backup: Survivor| {
+        let Survivor { name, revision, .. } = &backup;
+        let writes = format!(
+            "writes in {name}, up to its revision {revision}; `kvctl snapshot restore` reads them"
+        );
+        let Choice { best, rivals } = choose(&[result.clone(), backup])?;
+        (best > 0 || !rivals.is_empty()).then_some(writes)
+    };
+    Ok(backups::journals(location, &result)
+        .await?
+        .survivors
+        .into_iter()
+        .filter_map(lacking)
+        .collect())
 }
 
 /// An existing file may be a better backup.

@@ -26,6 +26,7 @@ mod writer;
 pub use kvd_storage::datadir::Rescue;
 
 pub use self::plan::owner::roster;
+pub use self::plan::survivors::Journals;
 pub use self::plan::{Moment, Span, StateId};
 pub use self::recovery::{Recovered, Request, Verified};
 pub use self::repository::Repository;

@@ -20,10 +20,12 @@ use kvd_core::codec::command_name;
 use kvd_core::ids::Index;
 use kvd_core::mutants::{Mutant, active};
 use kvd_etcd_files::SnapshotFile;
+use kvd_inspect::survivor::Survivor;
 
 use self::replay::{Hashes, Replay};
 use crate::part;
 use crate::plan::earlier::{self, Chain, Content};
+use crate::plan::survivors::{Journals, journals};
 use crate::plan::{
     Catalog, Damaged, History, Moment, Recorded as _, Route, Span, describe, owner, shown,
 };
@@ -92,6 +94,13 @@ impl<S: Store> Repository<S> {
     /// The id and the snapshots of each history, the oldest first.
     pub async fn histories(&self) -> anyhow::Result<Vec<(String, Vec<Span>)>> {
         Ok(self.catalog().await?.all(None)?.iter().map(|it| (it.id(), it.spans())).collect())
+    }
+
+    /// The backups that may have writes which this survivor lacks. It reads only names, and so needs no key.
+    pub async fn journals(&self, of: &Survivor) -> anyhow::Result<Journals> {
+        let objects = self.store.list(Arc::new(Catalog::has_backups)).await;
+        let catalog = Catalog::new(&objects.context("listing the backups")?, Vec::new())?;
+        journals(&catalog.histories, of).context("it has no backup of this cluster")
     }
 
     /// Exactly the state of that moment. The error says which moments the backup has.

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //!   1 each directory: its newest state that opens, all values verified; all entries that can be read
-//!   2 the newest entry that a state can reach with the entries of all logs; every state on the way applies them
-//!   3 damaged values come from the other states, and from the logs
-//!   4 the newest state without what is still missing -> a snapshot
+//!   2 the history of the newest log; other histories count only up to the entry at which they left it
+//!   3 the newest entry that a state can reach with the entries of all logs; every state on the way applies them
+//!   4 damaged values come from the other states, and from the logs
+//!   5 the newest state without what is still missing -> a snapshot
 //! ```
 //!
 //! Like `--force-new-cluster`, it keeps entries that may not be committed, because they may have been acknowledged.
 
 mod chain;
-mod origin;
 mod source;
 
 use std::collections::BTreeSet;
@@ -26,7 +26,8 @@ use kvd_core::range::KeyRange;
 use kvd_core::state::State;
 use kvd_core::view::{Access, Hole, PeerCopy, ReadError};
 use kvd_etcd_files::Plan;
-use kvd_storage::log::{LogEntry, Remains};
+use kvd_inspect::survivor::{Rift, Rival, Survivor, choose};
+use kvd_storage::log::LogEntry;
 use ring::digest;
 use tempfile::TempDir;
 
@@ -93,7 +94,7 @@ pub enum Missing {
     Fork {
         /// The directory.
         directory: PathBuf,
-        /// Its last committed entry.
+        /// Its last entry.
         entry: Index,
     },
     /// Two directories disagree about their past, so no snapshot may be made of both.
@@ -142,12 +143,16 @@ impl Salvage {
         let (open, missing) = Default::default();
         let mut salvage = Self { sources, best: 0, open, missing, _scratch: scratch };
         salvage.replay()?;
-        if let Some(contradiction) = salvage.contradiction() {
-            return Ok(Self { missing: vec![contradiction], ..salvage });
+        if salvage.is_contradicted() {
+            return Ok(salvage);
         }
         let rank = |at: &usize| {
             let view = salvage.sources[*at].state.view();
-            (view.at(), std::cmp::Reverse(view.damaged_count()))
+            (
+                salvage.sources[*at].left_after.is_none(),
+                view.at(),
+                std::cmp::Reverse(view.damaged_count()),
+            )
         };
         salvage.best = (0..directories.len()).max_by_key(rank).context("no directory is given")?;
         if skips {
@@ -160,6 +165,23 @@ impl Salvage {
     /// A summary of each directory, in the given order.
     pub fn holdings(&self) -> impl Iterator<Item = &Holding> {
         self.sources.iter().map(|source| &source.holding)
+    }
+
+    /// The facts of each directory, in the given order.
+    pub fn survivors(&self) -> Vec<Survivor> {
+        self.sources.iter().map(|source| source.facts.clone()).collect()
+    }
+
+    /// The facts of the state that a snapshot would have.
+    pub fn result(&self) -> Survivor {
+        let Source { facts, state, .. } = &self.sources[self.best];
+        let committed = facts.committed.min(state.applied());
+        Survivor {
+            name: "the result".to_owned(),
+            last: state.applied(),
+            committed,
+            ..facts.clone()
+        }
     }
 
     /// The data that no directory has.
@@ -177,14 +199,16 @@ impl Salvage {
     /// Writes a snapshot, and returns its revision. If values are missing, it has no history, because older revisions would
     /// be wrong; and a missing key is deleted, in a new revision.
     pub fn write(mut self, file: &mut dyn Write) -> anyhow::Result<Revision> {
-        ensure!(self.contradiction().is_none(), "the directories have different histories");
-        let Source { state, found, .. } = &mut self.sources[self.best];
+        ensure!(!self.is_contradicted(), "the directories have different histories");
+        let newest =
+            self.history().max_by_key(|it| (it.found.lineage.id().is_some(), it.holding.last));
+        let lineage = newest.map(|it| it.found.lineage.clone()).unwrap_or_default();
+        let Source { state, .. } = &mut self.sources[self.best];
         ensure!(state.applied().index > Index(0), "no directory has a state that can be read");
         if self.missing.iter().any(|it| matches!(it, Missing::Key(_) | Missing::History(_))) {
             leave_out(state, &self.missing, self.open)?;
         }
-        let mut plan =
-            Plan::new(state.capture().without_dictionaries()).with_lineage(&found.lineage);
+        let mut plan = Plan::new(state.capture().without_dictionaries()).with_lineage(&lineage);
         while plan.step(Access::Disk)? {}
         let (mut stream, mut hash) = (plan.finish()?, digest::Context::new(&digest::SHA256));
         while let Some(bytes) = stream.next_bytes(WRITE_BYTES, Access::Disk)? {
@@ -199,19 +223,21 @@ impl Salvage {
     fn replay(&mut self) -> anyhow::Result<()> {
         for at in 0..self.sources.len() {
             let source = &self.sources[at];
-            let mut own =
-                chain::longest([source.state.applied()].into_iter(), &links(source.logs()));
+            let mut own = chain::longest(
+                [source.state.applied()].into_iter(),
+                &links(std::slice::from_ref(source)),
+            );
             // Its further entries may have been replaced.
             own.retain(|id| *id <= source.committed());
             self.follow(at, &own, false)?;
             self.sources[at].note_reach();
         }
-        if self.contradiction().is_some() {
+        self.compare();
+        if self.is_contradicted() {
             return Ok(());
         }
-        let links = links(self.sources.iter().flat_map(Source::logs));
-        let chain = chain::longest(self.sources.iter().map(|it| it.state.applied()), &links);
-        self.find_forks(&chain, &links);
+        let chain =
+            chain::longest(self.history().map(|it| it.state.applied()), &links(&self.sources));
         for at in 0..self.sources.len() {
             self.follow(at, &chain, false)?;
             self.sources[at].note_reach();
@@ -220,45 +246,43 @@ impl Salvage {
             self.fill(at)?;
             self.follow(at, &chain, true)?;
         }
+        // States that have reached the same entry must be equal.
+        self.compare();
         // A state may have reached a value only now.
         (0..self.sources.len()).try_for_each(|at| self.fill(at))
     }
 
-    fn contradiction(&self) -> Option<Missing> {
-        let mut pairs =
-            self.sources.iter().flat_map(|one| self.sources.iter().map(move |it| [one, it]));
-        pairs.find_map(|pair| {
-            let why = pair[0].origin.contradiction(&pair[1].origin)?;
-            Some(Missing::CommonHistory {
-                directories: pair.map(|it| it.holding.directory.clone()),
-                why,
-            })
-        })
+    /// The directories of the newest history.
+    fn history(&self) -> impl Iterator<Item = &Source> {
+        self.sources.iter().filter(|source| source.left_after.is_none())
     }
 
-    /// Notes the directories that have committed an entry which is not before the chain's end.
-    fn find_forks(&mut self, chain: &[LogId], links: &Links) {
-        let Some(&end) = chain.last() else { return };
-        let before = Vec::from_iter(std::iter::successors(Some(end), |id| links.get(id).copied()));
-        let oldest = before.last().unwrap_or(&end).index;
-        let views = Vec::from_iter(self.sources.iter().map(|it| it.state.view()));
-        for source in &mut self.sources {
-            let (committed, member) = (source.committed(), source.holding.member);
-            // Where the logs do not reach, only a removal shows that the others have gone another way.
-            let is_removed = |id| views.iter().any(|view| view.members().removed.contains(&id));
-            source.is_forked = committed < end
-                && !before.contains(&committed)
-                && (committed.index >= oldest || member.is_some_and(is_removed));
-            if source.is_forked {
-                let directory = source.holding.directory.clone();
-                self.missing.push(Missing::Fork { directory, entry: committed.index });
+    fn is_contradicted(&self) -> bool {
+        self.missing.iter().any(|it| matches!(it, Missing::CommonHistory { .. }))
+    }
+
+    /// Notes the directories that are outside the newest history.
+    fn compare(&mut self) {
+        for Rival { at, of, rift } in choose(&self.survivors()).into_iter().flat_map(|it| it.rivals)
+        {
+            let common = if let Rift::Recovery(common) = rift { common } else { LogId::default() };
+            if self.sources[at].left_after.replace(common).is_some() {
+                continue;
             }
+            let [directory, newer] = [at, of].map(|it| self.sources[it].holding.directory.clone());
+            self.missing.push(match rift {
+                Rift::Foreign(why) => {
+                    Missing::CommonHistory { directories: [directory, newer], why }
+                }
+                _ => Missing::Fork { directory, entry: self.sources[at].holding.last.index },
+            });
         }
     }
 
     /// Has a state apply the entries of the chain, from its own log or from all, until one is missing or needs a damaged value.
     fn follow(&mut self, at: usize, chain: &[LogId], uses_all: bool) -> anyhow::Result<()> {
-        let Ok(position) = chain.binary_search(&self.sources[at].state.applied()) else {
+        let Source { state, left_after, .. } = &self.sources[at];
+        let (Ok(position), None) = (chain.binary_search(&state.applied()), left_after) else {
             return Ok(());
         };
         for &log_id in &chain[position + 1..] {
@@ -284,7 +308,7 @@ impl Salvage {
         if applied.index == Index(0) {
             return Ok(());
         }
-        let links = links(self.sources.iter().filter(|it| !it.is_forked).flat_map(Source::logs));
+        let links = links(&self.sources);
         for log_id in chain::with_gaps(applied, &links) {
             let payload = entry_in(&self.sources, log_id).map(|it| decode_payload(it.payload));
             let state = &mut self.sources[self.best].state;
@@ -326,7 +350,7 @@ impl Salvage {
     fn search(&self, at: usize) -> anyhow::Result<Vec<Hole>> {
         let view = self.sources[at].state.view();
         let mut holes = holes(&view)?;
-        for other in self.sources.iter().filter(|it| !it.is_forked).map(|it| it.state.view()) {
+        for other in self.history().map(|it| it.state.view()) {
             for hole in &mut holes {
                 for change in Vec::from_iter(hole.stubs().map(|stub| stub.change)) {
                     if let PeerCopy::Whole(bytes) = other.copy(change)? {
@@ -359,9 +383,16 @@ impl Salvage {
             self.missing.push(Missing::Entries { from, to: last.index.max(from), revision });
         }
         // An acknowledged entry is on a quorum, so the end of a minority's logs does not matter.
-        let is_certain = |it: &&Source| it.log.as_ref().is_some_and(|log| log.is_end_certain());
-        let certain = self.sources.iter().filter(is_certain).count();
-        let members = BTreeSet::from_iter(self.holdings().map(|holding| holding.member)).len();
+        let members = BTreeSet::from_iter(self.history().map(|it| it.holding.member));
+        let is_certain = |member: &&Option<MemberId>| {
+            // The end of an old copy says nothing about the member's last entry.
+            let own = self.history().filter(|it| it.holding.member == **member);
+            let ends = own.map(|it| {
+                (it.holding.last, it.log.as_ref().is_some_and(|log| log.is_end_certain()))
+            });
+            ends.max().is_some_and(|(_, is_certain)| is_certain)
+        };
+        let (certain, members) = (members.iter().filter(is_certain).count(), members.len());
         let voters = view.membership().1.voters.iter().map(BTreeSet::len).max().unwrap_or(0);
         if certain < members && 2 * certain <= voters {
             self.missing.push(Missing::End(revision));
@@ -370,12 +401,16 @@ impl Salvage {
     }
 }
 
-fn links<'a>(logs: impl Iterator<Item = &'a Remains>) -> Links {
-    logs.flat_map(Remains::ids).map(|(id, previous)| (id, previous.unwrap_or_default())).collect()
+fn links(sources: &[Source]) -> Links {
+    let ids = sources
+        .iter()
+        .flat_map(|it| it.logs().flat_map(|log| log.ids()).filter(|(id, _)| it.shares(*id)));
+    ids.map(|(id, previous)| (id, previous.unwrap_or_default())).collect()
 }
 
 fn entry_in(sources: &[Source], id: LogId) -> Option<LogEntry> {
-    sources.iter().flat_map(Source::logs).find_map(|log| Some(log.link(id).ok()??.entry))
+    let mut logs = sources.iter().filter(|it| it.shares(id)).flat_map(Source::logs);
+    logs.find_map(|log| Some(log.link(id).ok()??.entry))
 }
 
 /// Deletes the keys whose values are missing, and compacts all history.

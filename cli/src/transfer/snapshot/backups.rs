@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use clap::Args;
 use humantime::format_rfc3339_millis;
-use kvd_backup::{Key, Location, Moment, Recovered, Repository, Request};
+use kvd_backup::{Journals, Key, Location, Moment, Recovered, Repository, Request};
+use kvd_inspect::survivor::Survivor;
 
 use super::listing;
 use crate::failure::Failure;
@@ -113,6 +114,12 @@ impl Selection {
         outcome.stderr.splice(..0, notes);
         Ok(outcome)
     }
+}
+
+/// See [`Repository::journals`].
+pub(crate) async fn journals(location: &Path, of: &Survivor) -> Result<Journals, Failure> {
+    let journals = async { open(location, None)?.journals(of).await }.await;
+    journals.map_err(|error| failure(error.context(location.display().to_string())))
 }
 
 pub(crate) fn open(location: &Path, key_file: Option<&Path>) -> anyhow::Result<Repository> {

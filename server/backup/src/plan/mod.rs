@@ -8,6 +8,7 @@ mod name;
 pub(crate) mod owner;
 pub(crate) mod retention;
 mod rival;
+pub(crate) mod survivors;
 #[cfg(test)]
 mod tests;
 

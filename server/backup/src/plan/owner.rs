@@ -26,13 +26,16 @@ pub fn roster(members: &Members) -> Roster {
 /// Whether the cluster has at least half of the members that last wrote this history, and has not left it by a recovery.
 /// Members are replaced one at a time.
 pub(crate) fn is_written_by(history: &History, lineage: &Lineage, own: &Roster) -> bool {
-    let recovery = lineage.log().and_then(|(_, recoveries)| recoveries.last());
-    let is_since = recovery.is_none_or(|recovery| {
-        recovery.id == Some(HistoryId(history.directory.history))
-            || history.points().first().is_some_and(|first| first.at.index > recovery.after.index)
-    });
     active(Mutant::HistoryByClusterId)
-        || is_since && history.roster().is_some_and(|last| has_half(last, own))
+        || !was_left(history, lineage) && history.roster().is_some_and(|last| has_half(last, own))
+}
+
+/// Whether the history began before the cluster's last recovery.
+pub(super) fn was_left(history: &History, lineage: &Lineage) -> bool {
+    lineage.log().and_then(|(_, recoveries)| recoveries.last()).is_some_and(|recovery| {
+        recovery.id != Some(HistoryId(history.directory.history))
+            && history.points().first().is_none_or(|first| first.at.index <= recovery.after.index)
+    })
 }
 
 pub(super) fn has_half(earlier: &Roster, later: &Roster) -> bool {

@@ -1,21 +1,21 @@
 //! The state and the logs of one directory.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
 use kvd_core::ids::{ChangeId, Index, LogId};
+use kvd_core::lineage::{entry_hash, mark};
 use kvd_core::state::State;
 use kvd_core::view::{Hole, ReadError, View};
+use kvd_inspect::survivor::Survivor;
 use kvd_storage::datadir::{Stopped, open_copy};
 use kvd_storage::fs::RealDisk;
 use kvd_storage::log::Remains;
 use kvd_storage::sled_store::OpenError;
 
 use super::Holding;
-use super::origin::Origin;
 
 pub(super) struct Source {
     pub(super) holding: Holding,
@@ -26,9 +26,9 @@ pub(super) struct Source {
     pub(super) log: Option<Remains>,
     pub(super) older_logs: Vec<Remains>,
     pub(super) found: Stopped,
-    pub(super) origin: Origin,
-    /// Whether it has committed entries that the newest history lacks.
-    pub(super) is_forked: bool,
+    pub(super) facts: Survivor,
+    /// If it has left the newest history, the last entry that both are known to share.
+    pub(super) left_after: Option<LogId>,
 }
 
 impl Source {
@@ -83,6 +83,14 @@ impl Source {
             state: None,
             damage,
         };
+        let facts = Survivor {
+            name: kvd_inspect::text::key(root.as_os_str().as_encoded_bytes()),
+            cluster: found.identity.map(|identity| identity.cluster),
+            member: holding.member.unwrap_or_default(),
+            lineage: found.lineage.clone(),
+            last: holding.last,
+            ..Survivor::default()
+        };
         let mut source = Self {
             holding,
             checkpoint: state.applied(),
@@ -90,28 +98,28 @@ impl Source {
             log,
             older_logs,
             found,
-            origin: Origin::default(),
-            is_forked: false,
+            facts,
+            left_after: None,
         };
         let links =
             source.logs().flat_map(|log| log.ids().filter_map(|(id, _)| log.link(id).ok()?));
-        let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        source.origin.entries =
-            links.map(|it| (it.entry.log_id, hasher.hash_one(it.entry.payload))).collect();
+        source.facts.entries =
+            links.map(|it| (it.entry.log_id, Some(entry_hash(&it.entry.payload)))).collect();
         // A directory that was only restored has no history of its own; nor has a founder that was refused on a new disk.
-        if source.origin.entries.keys().any(|id| id.index > Index(1)) {
+        if source.facts.entries.keys().any(|id| id.index > Index(1)) {
             source
-                .origin
-                .directories
-                .extend(source.found.identity.map(|it| (it.member, it.incarnation)));
+                .facts
+                .marks
+                .extend(source.found.identity.map(|it| (it.member, mark(it.incarnation))));
         }
+        source.facts.committed = source.committed().min(source.facts.last);
         source.note_hash();
         Ok(source)
     }
 
     /// Notes the hash of its state as it is now.
     pub(super) fn note_hash(&mut self) {
-        self.origin.states.insert(self.state.applied(), self.state.hash().live);
+        self.facts.states.insert(self.state.applied(), self.state.hash().live);
     }
 
     /// Notes how far its own log has brought its state.
@@ -120,14 +128,22 @@ impl Source {
         let reached = (view.revision(), self.state.hash().folded());
         self.holding.state = Some(reached).filter(|_| view.at().index > Index(0));
         let known =
-            view.members().present.iter().filter_map(|(id, it)| Some((*id, it.incarnation?)));
-        self.origin.directories.extend(known);
+            view.members().present.iter().filter_map(|(id, it)| Some((*id, mark(it.incarnation?))));
+        self.facts.marks.extend(known);
+        self.facts.roster = crate::roster(view.members());
+        self.facts.removed.clone_from(&view.members().removed);
+        self.facts.revision = view.revision().0;
     }
 
     /// The newest entry that it knows to be committed.
     pub(super) fn committed(&self) -> LogId {
         let noted = self.log.as_ref().and_then(|log| log.state().committed);
         noted.unwrap_or_default().max(self.checkpoint)
+    }
+
+    /// Whether this entry of its logs may belong to the newest history.
+    pub(super) fn shares(&self, id: LogId) -> bool {
+        self.left_after.is_none_or(|common| id <= common && id.index <= common.index)
     }
 
     pub(super) fn logs(&self) -> impl Iterator<Item = &Remains> {
