@@ -1,6 +1,8 @@
 //! Asks all members for their status and their metrics at the same time. `top` shows the result, `doctor` judges it, and
 //! `cluster rolling-restart` waits for it.
 
+mod census;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -78,6 +80,10 @@ impl<'a> Reader<'a> {
             // The next list then comes from a member that answers, even if those in --endpoints are gone. These
             // addresses were used just now, so they are valid.
             let _valid = self.client.set_endpoints(answering);
+        }
+        let leaders = reading.iter().flat_map(|seen| &seen.answer).map(|it| it.status.leader);
+        if leaders.min().unwrap_or(0) == 0 {
+            self.complete(&mut reading).await;
         }
         reading
     }

@@ -35,6 +35,7 @@ fn the_survivor_with_the_most_continues() -> Result<()> {
     let in_directory =
         |directory: &std::path::Path| format!("cluster recover --data-dir={}", directory.display());
     refuses(&urls, &format!("{} --yes", in_directory(&right)), "a quorum answers")?;
+    refuses(&urls, "cluster recover --without=m1", "stop it first")?;
 
     cluster.member(1).kill()?;
     wait::ok("a write", || run(&urls[..1], "put last write"))?;

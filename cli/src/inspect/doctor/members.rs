@@ -27,7 +27,7 @@ const RECENT: Duration = Duration::from_secs(86_400);
 
 /// Asks all members.
 pub(super) async fn examine(global: &Global) -> Result<Vec<Finding>, Failure> {
-    let view = View::new(None, &Reader::new(global)?.read().await);
+    let view = View::new(None, &Reader::new(global)?.read_with_facts().await);
     // No member has listed the others, so no login works, and each further call would only wait for its timeout.
     if view.has_answer() && view.leader.is_none() && view.rows.iter().all(|row| row.name.is_empty())
     {

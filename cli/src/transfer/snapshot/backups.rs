@@ -122,7 +122,7 @@ pub(crate) async fn journals(location: &Path, of: &Survivor) -> Result<Journals,
     journals.map_err(|error| failure(error.context(location.display().to_string())))
 }
 
-pub(crate) fn open(location: &Path, key_file: Option<&Path>) -> anyhow::Result<Repository> {
+fn open(location: &Path, key_file: Option<&Path>) -> anyhow::Result<Repository> {
     let url = location.to_str().ok_or_else(|| anyhow!("{} is not a URL", location.display()))?;
     Ok(Repository::new(Location::new(url)?, key_file.map(Key::read).transpose()?))
 }

@@ -432,15 +432,6 @@ mod tests {
     }
 
     #[test]
-    fn the_best_survivor_has_the_newest_term_and_then_the_longest_log() {
-        let mut view = healthy();
-        for (row, last) in view.rows.iter_mut().zip([(3, 8), (3, 7), (2, 20)]) {
-            row.state = Ok(State { last_entry: Some(last), ..state() });
-        }
-        assert_eq!(crate::doctor::best_survivor(&view).unwrap().0.id, 1);
-    }
-
-    #[test]
     fn a_member_that_the_others_reach_is_not_to_be_replaced() {
         let mut view = healthy();
         let leadership = Leadership::parse("kvd_member_reachable{member=\"3\"} 1\n");

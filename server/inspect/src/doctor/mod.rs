@@ -11,7 +11,7 @@ mod releases;
 
 pub use self::incidents::{Told, incidents};
 pub use self::members::{ROTATION, findings};
-pub use self::outage::{answering, best_survivor, lost_quorum, refusal};
+pub use self::outage::{answering, lost_quorum, moved, refusal, survivors};
 pub use self::quotas::quotas;
 
 /// A finding.

@@ -37,7 +37,7 @@ pub struct Answer {
     pub status: StatusResponse,
     /// `None` if the member does not serve metrics to clients.
     pub figures: Option<Figures>,
-    /// Its log and its history. Releases before 0.4.0 have none, and kvctl asks only if a member lacks a leader.
+    /// Its log and its history. Releases before 0.4.0 have none, and `top` asks only if a member lacks a leader.
     pub facts: Option<FactsReply>,
     /// When it arrived, on a steady clock with any origin. Only rates need it.
     pub at: Duration,
