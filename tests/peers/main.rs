@@ -30,6 +30,7 @@ mod openssl;
 mod porcupine;
 mod prometheus;
 mod reclaim;
+mod rescue;
 mod revisions;
 mod rights;
 mod sessions;
