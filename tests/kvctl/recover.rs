@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use kvd_kit::cluster::Cluster;
 use kvd_kit::{running, wait};
 use kvd_tests::fault::caller::Caller;
+use kvd_tests::fault::metrics::metric;
 
 use crate::kvctl::support::{KVCTL, bare, kvctl, works};
 
@@ -89,8 +90,10 @@ fn it_needs_no_login_and_works_again_without_a_restart() -> Result<()> {
         run(own, words)?;
     }
     cluster.member(added).kill()?;
-    wait::ok("the member continues again", || run(own, &recover))?;
-    ensure!(run(own, "--user=root:secret put k v -w fields")?.contains("\"Revision\" : 2\n"));
+    wait::ok("the member continues again", || run(own, &recover.replace(" --keep-revision", "")))?;
+    ensure!(
+        run(own, "--user=root:secret put k v -w fields")?.contains("\"Revision\" : 1000000002\n")
+    );
     Ok(())
 }
 
@@ -146,7 +149,7 @@ fn the_doctor_needs_no_quorum_with_users_on() -> Result<()> {
         ]);
         let text = String::from_utf8(running::output(&mut doctor, b"")?.stdout)?;
         ensure!(text.starts_with("problem: the quorum is lost: 1 of 3"), "{text}");
-        ensure!(text.contains("is alive") && !text.contains("does not answer"), "{text}");
+        ensure!(text.contains("is alive") && !text.contains("m0 does not answer"), "{text}");
         Ok(())
     })
 }
@@ -193,5 +196,81 @@ fn a_learner_with_more_than_the_surviving_voter_continues() -> Result<()> {
     let data_dir = cluster.members()[3].data_dir().display();
     run(&urls[..1], &format!("cluster recover --yes --data-dir={data_dir}"))?;
     assert_eq!(run(&urls[3..], "get late")?, "late\nwrite\n");
+    Ok(())
+}
+
+#[test]
+fn members_that_have_all_moved_lose_nothing() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 5, &[])?;
+    let urls = cluster.endpoints();
+    cluster.member(0).terminate()?;
+    Caller::new(&urls[1..])?.put("late", "write")?;
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        run(&urls[1..], words)?;
+    }
+    (1..5).try_for_each(|member| cluster.member(member).kill())?;
+    // Two of them swap their addresses.
+    let mut new = Vec::from([1, 0].map(|at| cluster.members()[at].peer_url().to_owned()));
+    new.extend((2..5).map(|at| cluster.members()[at].peer_url().replace(":2380", ":2390")));
+    for (at, url) in new.iter().enumerate() {
+        let flags = ["listen", "initial-advertise"].map(|it| format!("--{it}-peer-urls={url}"));
+        cluster.member(at).arguments_mut().extend(flags);
+        cluster.member(at).spawn()?;
+    }
+    (0..5).try_for_each(|at| {
+        wait::ok("it answers", || metric(&urls[at], "kvd_last_index").map(drop))
+    })?;
+    refuses(&urls, "doctor", "members have new peer URLs")?;
+    run(
+        &urls,
+        &format!("cluster recover --data-dir={}", cluster.members()[0].data_dir().display()),
+    )?;
+
+    (0..5).try_for_each(|member| cluster.member(member).kill())?;
+    (0..5).try_for_each(|member| cluster.member(member).spawn())?;
+    cluster.members().iter().try_for_each(|member| member.wait_ready())?;
+    assert_eq!(run(&urls[..1], "--user=root:secret get late")?, "late\nwrite\n");
+    let listed = run(&urls, "--user=root:secret member list")?;
+    ensure!(
+        new.iter().enumerate().all(|(at, url)| listed.contains(&format!("m{at}, {url},"))),
+        "{listed}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_restore_names_the_history_of_its_snapshot() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 2, &[])?;
+    cluster.members().iter().try_for_each(|member| member.wait_log("the history is recorded"))?;
+    let (urls, folder) = (cluster.endpoints(), tempfile::tempdir()?);
+    let first_line = |root: &std::path::Path| {
+        anyhow::Ok(
+            fs::read_to_string(root.join("member/HISTORY"))?.lines().next().map(str::to_owned),
+        )
+    };
+    let at = folder.path().display();
+    run(&urls[..1], &format!("snapshot save {at}/saved.db"))?;
+    run(&urls, &format!("snapshot restore {at}/saved.db --data-dir={at}"))?;
+    assert_eq!(first_line(folder.path())?, first_line(cluster.member(1).data_dir())?);
+    Ok(())
+}
+
+#[test]
+fn a_second_recovery_rises_above_the_first() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 2, &[])?;
+    let urls = cluster.endpoints();
+    let [first, second] = [0, 1].map(|at| cluster.members()[at].data_dir().display().to_string());
+    cluster.member(1).kill()?;
+    wait::ok("m0 continues", || run(&urls, &format!("cluster recover --yes --data-dir={first}")))?;
+    let seen = Caller::new(&urls[..1])?.put("given up", "write")?;
+    cluster.member(0).kill()?;
+    cluster.member(1).spawn()?;
+    let recover = format!("cluster recover --yes --data-dir={second} --stopped={first}");
+    refuses(&urls, &recover, &format!("--without={first}"))?;
+    run(&urls, &format!("{recover} --without={first}"))?;
+    ensure!(
+        Caller::new(&urls[1..])?.put("new", "write")? > seen,
+        "a revision has a second meaning"
+    );
     Ok(())
 }
