@@ -138,7 +138,6 @@ fn fits(shown: &str, line: &str) -> bool {
 fn run(script: &str, folder: &Path, programs: &[PathBuf]) -> anyhow::Result<String> {
     let directories = programs.iter().filter_map(|program| program.parent().map(Path::to_owned));
     let stdout = folder.join("stdout");
-    // If a member failed, some commands would wait forever.
     let mut shell = programs::command("timeout");
     shell.args(["--foreground", "600", "bash", "-euo", "pipefail", "-c", script]);
     shell.current_dir(folder);

@@ -29,6 +29,20 @@ fn links_lead_somewhere() {
     assert!(wrong.is_empty(), "links to nowhere: {wrong:#?}");
 }
 
+#[test]
+fn no_loop_of_the_manual_is_endless() {
+    for file in files().iter().filter(|file| file.path.starts_with("server/docs/")) {
+        for line in file.text.lines().filter(|line| line.contains("; do")) {
+            let has = |any: [&str; 2]| words(line).any(|word| any.contains(&word));
+            assert!(
+                !has(["until", "while"]) || has(["timeout", "SECONDS"]),
+                "{}: {line}",
+                file.path
+            );
+        }
+    }
+}
+
 /// The targets of `[text](target)`.
 fn links(text: &str) -> Vec<&str> {
     let targets = text.split("](").skip(1);
