@@ -41,7 +41,7 @@ pub const OPERATIONS: &[Walk] = &[
     &[CLUSTER, "members.md#Changing a peer URL", "members.md#Moving the log to another disk"],
     &[CLUSTER, "recover.md#Quorum loss"],
     &[CLUSTER, "monitor.md", "size.md", "recover.md#Deleted keys", "recover.md#A damaged member"],
-    &[CLUSTER, "recover.md#Salvage"],
+    &[CLUSTER, "recover.md#All members have moved", "recover.md#Salvage"],
     &[CLUSTER, "upgrade.md"],
     &[CLUSTER, "quotas.md"],
 ];
