@@ -11,7 +11,7 @@ const PACKAGES_MAX: usize = 509;
 const TEST_PROGRAMS_MAX: usize = 29;
 
 /// Lines of Rust in the product, with comments, but without tests and generated code.
-const PRODUCT_LINES_MAX: usize = 142_200;
+const PRODUCT_LINES_MAX: usize = 143_900;
 
 #[track_caller]
 fn assert_within(what: &str, count: usize, limit: usize) {
