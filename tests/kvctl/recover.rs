@@ -274,3 +274,32 @@ fn a_second_recovery_rises_above_the_first() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn a_member_of_another_history_ends_no_start_of_the_survivor() -> Result<()> {
+    let mut cluster = Cluster::start_in_memory(&crate::server()?, 2, &[])?;
+    let (urls, stale) = (cluster.endpoints(), cluster.members()[1].data_dir().to_owned());
+    let write_and_stop = |cluster: &mut Cluster| {
+        cluster.members().iter().try_for_each(|member| member.wait_ready())?;
+        urls.iter()
+            .try_for_each(|url| Caller::new(std::slice::from_ref(url))?.put("k", "v").map(drop))?;
+        (0..2).try_for_each(|at| cluster.member(at).terminate().map(drop))
+    };
+    write_and_stop(&mut cluster)?;
+    fs::rename(&stale, stale.with_extension("old"))?;
+    fs::remove_dir_all(cluster.members()[0].data_dir())?;
+    (0..2).try_for_each(|at| cluster.member(at).spawn())?;
+    write_and_stop(&mut cluster)?;
+    fs::remove_dir_all(&stale)?;
+    fs::rename(stale.with_extension("old"), &stale)?;
+    // Only some starts meet a call of the other member.
+    for at in [1, 0].repeat(10) {
+        let member = cluster.member(at);
+        member.spawn()?;
+        wait::until("it answers", || {
+            ensure!(!member.has_ended(), "{}", member.tail());
+            Ok(metric(&urls[at], "kvd_last_index").is_ok_and(|it| it.is_some()))
+        })?;
+    }
+    Ok(())
+}

@@ -179,7 +179,9 @@ impl PeerSide {
 
     /// Checks the caller's identity.
     pub fn check(&self, metadata: &MetadataMap) -> Result<PeerCaller, Status> {
+        // Before its log is replayed, a member that has served cannot tell that the caller is from another history.
         if identity::knows_another_directory(metadata, &self.parts.own)
+            && (!self.parts.has_served || self.running.get().is_some())
             && self.known(self.parts.own.member_id).is_none()
         {
             // When this member started, no other member answered the question whether its id is in use.
